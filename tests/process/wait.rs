@@ -1,33 +1,35 @@
-//! Waiting for what members do: by looking again and again, for as long as the busiest machine may need.
+//! Polling helpers, with a timeout that suits a heavily loaded host.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use crate::harness::Member;
 
-/// Longer than any wait of these tests takes.
-pub const LIMIT: Duration = Duration::from_secs(60);
+/// Longer than any wait in a passing test.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Looks until there is something, and gives it. The test fails if there never is, with the last reason and what `log`
-/// has to say.
-pub async fn until<T, E: Display>(mut look: impl AsyncFnMut() -> Result<T, E>, log: impl Fn() -> String) -> T {
-    let begun = Instant::now();
+/// Polls `check` until it succeeds, and returns its value.
+///
+/// # Panics
+/// After [`WAIT_TIMEOUT`], with the last error and the output of `log`.
+pub async fn until<T, E: Display>(mut check: impl AsyncFnMut() -> Result<T, E>, log: impl Fn() -> String) -> T {
+    let started = Instant::now();
     loop {
-        match look().await {
+        match check().await {
             Ok(found) => return found,
-            Err(reason) if begun.elapsed() > LIMIT => panic!("{reason}, for a minute now\n{}", log()),
+            Err(reason) if started.elapsed() > WAIT_TIMEOUT => panic!("{reason}, for a minute now\n{}", log()),
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
 }
 
-/// What [`until`] looks at, where it is true or not.
-pub fn so(is: bool, reason: &str) -> Result<(), &str> {
-    is.then_some(()).ok_or(reason)
+/// Converts a condition into the result that [`until`] expects.
+pub fn ensure(condition: bool, reason: &str) -> Result<(), &str> {
+    condition.then_some(()).ok_or(reason)
 }
 
-/// Waits until a member's log has this text so many times.
-pub async fn logged(member: &Member, text: &str, times: usize) {
-    let look = async || so(member.log_text().matches(text).count() >= times, text);
-    until(look, || member.log_text()).await;
+/// Waits until `text` appears at least `times` times in the member's log.
+pub async fn wait_for_log(member: &Member, text: &str, times: usize) {
+    let check = async || ensure(member.log_text().matches(text).count() >= times, text);
+    until(check, || member.log_text()).await;
 }

@@ -1,7 +1,7 @@
-//! Chores of the repository. `cargo xtask codegen` compiles `proto/` into `crates/api/src/gen/`, without protoc.
+//! Repository tasks. `cargo xtask codegen` compiles `proto/` into `crates/api/src/gen/`, without protoc.
 //!
-//! The generated code is committed, so that a build of the product needs neither this tool nor its dependencies;
-//! `cargo xtask codegen --check` fails if the two have drifted apart.
+//! The generated code is committed, so that building the product needs neither this tool nor its dependencies. `cargo
+//! xtask codegen --check` fails if the committed code is outdated.
 
 use std::path::{Path, PathBuf};
 
@@ -64,10 +64,10 @@ fn codegen(check: bool) -> anyhow::Result<()> {
     }
     if check {
         for entry in std::fs::read_dir(&out)? {
-            let made = entry?.path();
-            let kept = target.join(made.file_name().context("no file name")?);
-            if std::fs::read(&made)? != std::fs::read(&kept).unwrap_or_default() {
-                bail!("{} is not what proto/ gives: run `cargo xtask codegen`", kept.display());
+            let generated = entry?.path();
+            let committed = target.join(generated.file_name().context("no file name")?);
+            if std::fs::read(&generated)? != std::fs::read(&committed).unwrap_or_default() {
+                bail!("{} is not what proto/ gives: run `cargo xtask codegen`", committed.display());
             }
         }
         std::fs::remove_dir_all(&out)?;
@@ -75,7 +75,7 @@ fn codegen(check: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts `Nested` around the messages that hold themselves: prost has no option for the type of a field.
+/// Wraps the recursive transaction fields in `Nested`, because prost has no option to override a field's type.
 fn nest(file: &Path) -> anyhow::Result<()> {
     let mut text = std::fs::read_to_string(file)?;
     for (field, message) in [("RequestTxn", "TxnRequest"), ("ResponseTxn", "TxnResponse")] {

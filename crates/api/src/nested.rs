@@ -1,8 +1,8 @@
-//! Messages inside messages of their own kind: transactions in transactions, as deep as a client sends them.
+//! Recursive messages: transactions nested in transactions.
 //!
-//! A member takes thousands of levels ([`MESSAGE_LEVELS`]), which no thread's stack holds. So the way into a nested
-//! transaction leads through [`Nested`] alone, and that one sees to the stack: for who walks through it, and for
-//! decoding, encoding, copying, comparing, printing and dropping.
+//! A member accepts thousands of levels ([`MESSAGE_LEVELS`]), which would overflow any thread's stack. A nested
+//! transaction is therefore reachable only through [`Nested`], which grows the stack for callers that traverse it, and
+//! for decoding, encoding, cloning, comparing, formatting and dropping.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,38 +15,39 @@ use crate::limits::MESSAGE_LEVELS;
 use crate::wire::take_field;
 use crate::{Code, Status};
 
-/// What a level may take before the next one looks again.
-const ROOM: usize = 256 * 1024;
-/// Stack that is added when there is less.
-const MORE: usize = 4 * 1024 * 1024;
+pub use crate::deprecated::nested::*;
 
-/// Runs `go` with enough stack for one level of any work on messages.
-pub fn with_room<R>(go: impl FnOnce() -> R) -> R {
-    stacker::maybe_grow(ROOM, MORE, go)
+/// The stack that one level may use before the next check.
+const STACK_RED_ZONE: usize = 256 * 1024;
+/// The size of the new stack segment, allocated when less than the red zone remains.
+const STACK_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
+
+/// Runs `f` with enough stack for one nesting level of any operation on messages.
+pub fn with_enough_stack<R>(f: impl FnOnce() -> R) -> R {
+    stacker::maybe_grow(STACK_RED_ZONE, STACK_SEGMENT_BYTES, f)
 }
 
-/// A message inside one of its own kind.
+/// A message nested in one of its own type.
 #[derive(Default)]
 pub struct Nested<M: Default> {
     inner: M,
-    /// Its length when encoded, once it was asked for; 0 before. Every level writes the lengths of all below it:
-    /// counted anew each time, that would take the square of the depth.
+    /// The cached encoded length, or 0 if unknown. Each level encodes the length of everything below it, so without the
+    /// cache, encoding would be quadratic in the depth.
     len: AtomicUsize,
 }
 
 impl<M: Default> Nested<M> {
-    /// Goes down into it.
-    pub fn enter<'a, R>(&'a self, go: impl FnOnce(&'a M) -> R) -> R {
-        with_room(|| go(&self.inner))
+    /// Calls `f` on the message, growing the stack if needed.
+    pub fn enter<'a, R>(&'a self, f: impl FnOnce(&'a M) -> R) -> R {
+        with_enough_stack(|| f(&self.inner))
     }
 
-    /// Goes down into it, to change it.
-    pub fn enter_mut<'a, R>(&'a mut self, go: impl FnOnce(&'a mut M) -> R) -> R {
+    /// As [`Nested::enter`], but mutable. Invalidates the cached length.
+    pub fn enter_mut<'a, R>(&'a mut self, f: impl FnOnce(&'a mut M) -> R) -> R {
         *self.len.get_mut() = 0;
-        with_room(|| go(&mut self.inner))
+        with_enough_stack(|| f(&mut self.inner))
     }
 
-    /// Takes it out.
     pub fn into_inner(mut self) -> M {
         std::mem::take(&mut self.inner)
     }
@@ -64,7 +65,7 @@ impl<M: Default> From<M> for Nested<M> {
 impl<M: Default> Drop for Nested<M> {
     fn drop(&mut self) {
         let inner = std::mem::take(&mut self.inner);
-        with_room(|| drop(inner));
+        with_enough_stack(|| drop(inner));
     }
 }
 
@@ -91,7 +92,7 @@ impl<M: Message + Default> Message for Nested<M> {
         self.enter(|inner| inner.encode_raw(buf));
     }
 
-    /// Prost's own limit of 100 levels begins anew here: it is about the stack, which is seen to.
+    /// Resets prost's recursion limit of 100 levels. It protects the stack, which `enter_mut` grows instead.
     fn merge_field(
         &mut self,
         tag: u32,
@@ -118,11 +119,11 @@ impl<M: Message + Default> Message for Nested<M> {
     }
 }
 
-/// Refuses a transaction that goes deeper than all members of 3.7 read, told from its bytes: decoded, a level takes
-/// many times its size. For doors; what is in the log has passed one.
+/// Rejects a transaction that is nested deeper than every 3.7 member can decode. It checks the encoded bytes, because a
+/// decoded level takes many times its encoded size. Call it only at the API: Raft log entries have already passed it.
 ///
 /// # Errors
-/// In Go's words.
+/// The transaction is too deep. The message is Go's.
 pub fn check_depth(txn: &[u8]) -> Result<(), Status> {
     match is_too_deep(txn) {
         true => {
@@ -133,23 +134,24 @@ pub fn check_depth(txn: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// What is malformed is left to the decoder.
+/// Returns false for malformed input, which the decoder rejects later.
 fn is_too_deep(txn: &[u8]) -> bool {
     #[derive(Clone, Copy)]
     enum Message {
         Txn,
         Op,
     }
-    // In the log, the transaction stands in a message itself. (Go's door lets that level in, and Go's members end.)
-    let most = MESSAGE_LEVELS - 1;
-    // A level takes a tag and a length.
-    if txn.len() / 2 < most {
+    // In the Raft log, the enclosing request takes one more level. etcd's API does not allow for that, and its members
+    // then crash.
+    let max_depth = MESSAGE_LEVELS - 1;
+    // Each level takes at least two bytes: a tag and a length.
+    if txn.len() / 2 < max_depth {
         return false;
     }
-    let mut open = vec![(Message::Txn, txn)];
-    while let Some((message, rest)) = open.last_mut() {
+    let mut stack = vec![(Message::Txn, txn)];
+    while let Some((message, rest)) = stack.last_mut() {
         if rest.is_empty() {
-            open.pop();
+            stack.pop();
             continue;
         }
         let message = *message;
@@ -161,10 +163,10 @@ fn is_too_deep(txn: &[u8]) -> bool {
             _ => continue,
         };
         let Some(value) = field.bytes else { continue };
-        if open.len() == most {
+        if stack.len() == max_depth {
             return true;
         }
-        open.extend(inner.map(|inner| (inner, value)));
+        stack.extend(inner.map(|inner| (inner, value)));
     }
     false
 }
@@ -175,17 +177,17 @@ mod tests {
     use crate::pb::etcdserverpb::request_op::Request;
     use crate::pb::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-    fn around(request: Request) -> TxnRequest {
+    fn txn_with(request: Request) -> TxnRequest {
         TxnRequest {
             success: vec![RequestOp { request: Some(request) }],
             ..TxnRequest::default()
         }
     }
 
-    /// A put under so many transactions.
+    /// A put inside `levels` transactions.
     fn nested(levels: usize) -> TxnRequest {
-        (1..levels).fold(around(Request::RequestPut(PutRequest::default())), |txn, _| {
-            around(Request::RequestTxn(txn.into()))
+        (1..levels).fold(txn_with(Request::RequestPut(PutRequest::default())), |txn, _| {
+            txn_with(Request::RequestTxn(txn.into()))
         })
     }
 
@@ -199,14 +201,14 @@ mod tests {
             let read = TxnRequest::decode(&bytes[..]).unwrap();
             assert!(read == txn.clone());
             assert!(format!("{read:?}").len() > 4_999);
-            let deeper = around(Request::RequestTxn(txn.into()));
+            let deeper = txn_with(Request::RequestTxn(txn.into()));
             assert!(check_depth(&deeper.encode_to_vec()).is_err());
         });
         done.unwrap().join().unwrap();
     }
 
     #[test]
-    fn a_change_below_changes_the_length() {
+    fn mutation_invalidates_the_cached_length() {
         let mut txn = nested(3);
         let before = txn.encode_to_vec();
         let Some(Request::RequestTxn(inner)) = &mut txn.success[0].request else {
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn width_is_no_depth() {
+    fn wide_transactions_are_not_too_deep() {
         let mut wide = nested(10);
         wide.success = vec![wide.success[0].clone(); 10_000];
         assert!(!is_too_deep(&wide.encode_to_vec()));

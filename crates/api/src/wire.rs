@@ -1,6 +1,8 @@
-//! Reads messages as protobuf-go reads them, and with it every member of 3.7. It passes over more than prost does:
-//! groups as deep as messages nest, and fields that travel as another type than theirs. What one member has put into
-//! the log, all have to read.
+//! Decodes messages as leniently as protobuf-go, and therefore etcd 3.7, because every member must be able to decode
+//! what any member has put into the Raft log.
+//!
+//! protobuf-go skips two things that prost rejects: groups nested as deeply as messages may be, and known fields with
+//! the wrong wire type.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -13,15 +15,15 @@ use prost_types::{FieldDescriptorProto, FileDescriptorSet};
 
 use crate::limits::MESSAGE_LEVELS;
 
-/// A field as it travels.
+/// An encoded field.
 pub struct Field<'a> {
     pub tag: u32,
     pub wire_type: WireType,
-    /// The value, if it has a length.
+    /// The payload of a length-delimited field.
     pub bytes: Option<&'a [u8]>,
 }
 
-/// Takes the next field off the front of a message; nothing if it is malformed.
+/// Consumes the next field of `message`. Returns `None` if it is malformed.
 pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let mut bytes = None;
@@ -38,32 +40,32 @@ pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<Field<'a>> {
 }
 
 fn skip_group(tag: u32, message: &mut &[u8]) -> Option<()> {
-    let mut open = vec![tag];
-    while let Some(innermost) = open.last() {
+    let mut stack = vec![tag];
+    while let Some(innermost) = stack.last() {
         let (tag, wire_type) = decode_key(message).ok()?;
         match wire_type {
-            WireType::StartGroup if open.len() > MESSAGE_LEVELS => return None,
-            WireType::StartGroup => open.push(tag),
-            WireType::EndGroup if tag == *innermost => drop(open.pop()),
+            WireType::StartGroup if stack.len() > MESSAGE_LEVELS => return None,
+            WireType::StartGroup => stack.push(tag),
+            WireType::EndGroup if tag == *innermost => drop(stack.pop()),
             other => skip_field(other, tag, message, DecodeContext::default()).ok()?,
         }
     }
     Some(())
 }
 
-/// Decodes a message.
+/// Decodes a message. If prost rejects it, retries without the fields that protobuf-go would skip.
 ///
 /// # Errors
-/// Where Go finds one too.
+/// protobuf-go would reject the message too.
 pub fn decode<M: Message + Name + Default>(message: Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
-        let mut plain = message.to_vec();
-        hide_unknown(&M::full_name(), &mut plain).ok_or(error)?;
-        M::decode(Bytes::from(plain))
+        let mut sanitized = message.to_vec();
+        hide_unknown(&M::full_name(), &mut sanitized).ok_or(error)?;
+        M::decode(Bytes::from(sanitized))
     })
 }
 
-/// The fields of all messages, by their messages' names.
+/// The fields of every message type, by its full name.
 static FIELDS: LazyLock<HashMap<String, Vec<FieldDescriptorProto>>> = LazyLock::new(|| {
     let set = FileDescriptorSet::decode(crate::pb::DESCRIPTORS).expect("compiled with this crate");
     let files = set.file.into_iter();
@@ -77,46 +79,47 @@ static FIELDS: LazyLock<HashMap<String, Vec<FieldDescriptorProto>>> = LazyLock::
         .collect()
 });
 
-/// Overwrites what a message has no field for by fields that prost passes over; nothing if it is malformed.
+/// Overwrites unknown and mistyped fields with padding that prost skips. Returns `None` if the message is malformed.
 fn hide_unknown(name: &str, message: &mut [u8]) -> Option<()> {
-    let mut open = vec![(FIELDS.get(name)?, 0..message.len())];
-    while let Some((fields, mut left)) = open.pop() {
-        while !left.is_empty() {
-            let mut rest = &message[left.clone()];
+    let mut stack = vec![(FIELDS.get(name)?, 0..message.len())];
+    while let Some((fields, mut remaining)) = stack.pop() {
+        while !remaining.is_empty() {
+            let mut rest = &message[remaining.clone()];
             let field = take_field(&mut rest)?;
             let value = field.bytes.map_or(0, <[u8]>::len);
-            let whole = left.start..left.end - rest.len();
-            left.start = whole.end;
+            let span = remaining.start..remaining.end - rest.len();
+            remaining.start = span.end;
             let known = fields.iter().find(|known| known.number() as u32 == field.tag);
-            match known.filter(|known| travels_as(known, field.wire_type)) {
+            match known.filter(|known| accepts_wire_type(known, field.wire_type)) {
                 Some(known) if known.r#type() == Type::Message => {
                     let inner = FIELDS.get(known.type_name().trim_start_matches('.'))?;
-                    open.push((inner, whole.end - value..whole.end));
+                    stack.push((inner, span.end - value..span.end));
                 }
                 Some(_) => {}
-                None => hide(&mut message[whole]),
+                None => hide(&mut message[span]),
             }
         }
     }
     Some(())
 }
 
-fn travels_as(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
-    let own = match field.r#type() {
+fn accepts_wire_type(field: &FieldDescriptorProto, wire_type: WireType) -> bool {
+    let expected = match field.r#type() {
         Type::String | Type::Bytes | Type::Message => return wire_type == WireType::LengthDelimited,
         Type::Fixed64 | Type::Sfixed64 | Type::Double => WireType::SixtyFourBit,
         Type::Fixed32 | Type::Sfixed32 | Type::Float => WireType::ThirtyTwoBit,
         Type::Group => WireType::StartGroup,
         _ => WireType::Varint,
     };
-    // Numbers of a list may stand together.
-    wire_type == own || wire_type == WireType::LengthDelimited && field.label() == Label::Repeated
+    // Repeated scalars may be packed.
+    wire_type == expected || wire_type == WireType::LengthDelimited && field.label() == Label::Repeated
 }
 
-/// No message has this field. (A test sees to it.)
+/// A field number that no message uses, which a test checks.
 const UNUSED: u8 = 15;
 
-/// Fills the place of a field, two bytes at least, with numbers of the unused field: the lengths around it stay true.
+/// Overwrites a field of at least two bytes with zero varints of field [`UNUSED`], so that the enclosing lengths stay
+/// valid.
 fn hide(field: &mut [u8]) {
     for pair in field.chunks_mut(2) {
         pair.copy_from_slice(&[UNUSED << 3, 0][..pair.len()]);
@@ -124,7 +127,7 @@ fn hide(field: &mut [u8]) {
     if let [.., a, b, c] = field
         && *c == UNUSED << 3
     {
-        // An odd one: a zero of two bytes.
+        // For an odd length, the last zero is encoded in two bytes.
         (*a, *b, *c) = (UNUSED << 3, 0x80, 0);
     }
 }
@@ -136,7 +139,7 @@ mod tests {
         AuthUserDeleteRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
     };
 
-    /// Field 9, groups in groups.
+    /// Nested groups of field 9.
     fn groups(levels: usize) -> Vec<u8> {
         [vec![9 << 3 | 3; levels], vec![9 << 3 | 4; levels]].concat()
     }
@@ -151,10 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_field_is_passed_over() {
+    fn unknown_and_mistyped_fields_are_skipped() {
         let unknown = [
             groups(5_000),
-            // The key and the value as numbers of two and three bytes, the lease as a text, and as four bytes.
+            // Wrong wire types: key and value as varint fields of two and three bytes, the lease as a string and as
+            // fixed32.
             vec![1 << 3, 5],
             vec![2 << 3, 0x85, 1],
             vec![3 << 3 | 2, 2, b'n', b'o'],
@@ -163,7 +167,7 @@ mod tests {
         for unknown in unknown {
             let message = [unknown.clone(), put().encode_to_vec(), unknown.clone()].concat();
             assert_eq!(decode::<PutRequest>(message.clone().into()), Ok(put()), "{unknown:?}");
-            // The same at the bottom of a transaction, whose lengths stay as they are.
+            // The same inside a transaction, whose lengths must stay valid.
             let op = [vec![2 << 3 | 2], length(message.len()), message].concat();
             let txn = [vec![2 << 3 | 2], length(op.len()), op].concat();
             let expected = TxnRequest {
@@ -176,20 +180,20 @@ mod tests {
         }
     }
 
-    fn length(of: usize) -> Vec<u8> {
+    fn length(len: usize) -> Vec<u8> {
         let mut out = Vec::new();
-        prost::encoding::encode_varint(of as u64, &mut out);
+        prost::encoding::encode_varint(len as u64, &mut out);
         out
     }
 
     #[test]
-    fn what_is_malformed_stays_so() {
+    fn malformed_messages_are_rejected() {
         let too_deep = groups(MESSAGE_LEVELS + 2);
         for bad in [&[0x0a, 5, b'k'][..], &[9 << 3 | 3, 8 << 3 | 4], &[0], &too_deep] {
             assert!(decode::<RangeRequest>(Bytes::copy_from_slice(bad)).is_err(), "{bad:?}");
         }
-        let no_text = [vec![9 << 3 | 3, 9 << 3 | 4], vec![0x0a, 1, 0xff]].concat();
-        assert!(decode::<AuthUserDeleteRequest>(no_text.into()).is_err(), "names are UTF-8");
+        let invalid_utf8 = [vec![9 << 3 | 3, 9 << 3 | 4], vec![0x0a, 1, 0xff]].concat();
+        assert!(decode::<AuthUserDeleteRequest>(invalid_utf8.into()).is_err(), "names are UTF-8");
     }
 
     #[test]

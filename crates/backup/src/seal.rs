@@ -1,5 +1,4 @@
-//! Pieces that only the holders of a key can read, in the format of age (age-encryption.org): its own tools open them,
-//! too.
+//! Encrypts and decrypts objects in the age format (age-encryption.org), so that age's own tools can also open them.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::segment::short_hash;
 use crate::target::Upload;
 
-/// Those who can read what is written.
+/// The public keys to which objects are encrypted. Empty disables encryption.
 #[derive(Clone, Default)]
 pub struct Recipients {
     keys: Arc<[Box<dyn age::Recipient + Send + Sync>]>,
@@ -23,8 +22,8 @@ impl Recipients {
     /// Reads public keys: `age1...`, as `age-keygen` prints them.
     ///
     /// # Errors
-    /// In words for whoever gave them.
-    // Most keys that people have are of the older kind.
+    /// A message for the operator, if a key is invalid or the keys cannot be combined.
+    // The age crate deprecates X25519 recipients, but most existing keys are of that type.
     #[allow(deprecated)]
     pub fn parse(texts: &[String]) -> Result<Recipients, String> {
         let parse = |text: &String| -> Result<Box<dyn age::Recipient + Send + Sync>, String> {
@@ -66,16 +65,16 @@ impl Recipients {
         Encryptor::with_recipients(self.keys.iter().map(|recipient| &**recipient as &dyn age::Recipient))
     }
 
-    /// Encrypts what is written from here on.
+    /// Wraps an upload so that its content is encrypted.
     pub(crate) fn seal(&self, to: Box<dyn Upload>) -> io::Result<Box<dyn Upload>> {
         let encryptor = self.encryptor().map_err(io::Error::other)?;
-        Ok(Box::new(Sealing(encryptor.wrap_output(to)?)))
+        Ok(Box::new(EncryptingUpload(encryptor.wrap_output(to)?)))
     }
 }
 
-struct Sealing(StreamWriter<Box<dyn Upload>>);
+struct EncryptingUpload(StreamWriter<Box<dyn Upload>>);
 
-impl Write for Sealing {
+impl Write for EncryptingUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }
@@ -85,7 +84,7 @@ impl Write for Sealing {
     }
 }
 
-impl Upload for Sealing {
+impl Upload for EncryptingUpload {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.0.finish()?.finish()
     }
@@ -128,16 +127,16 @@ impl Identities {
         let invalid = |error: &dyn std::fmt::Display| denied(format!("--identity={files}: {error}"));
         let file = IdentityFile::from_buffer(&text[..]).map_err(|error| invalid(&error))?;
         let identities = file.into_identities().map_err(|error| invalid(&error))?;
-        let refused = |error: DecryptError| match error {
+        let decrypt_error = |error: DecryptError| match error {
             DecryptError::NoMatchingKeys => denied(format!("{path} can't be decrypted with {files}: {error}")),
             DecryptError::Io(error) => name_error(path, &error),
             error => name_error(path, &io::Error::new(ErrorKind::InvalidData, error.to_string())),
         };
-        let decryptor = Decryptor::new(encrypted).map_err(refused)?;
+        let decryptor = Decryptor::new(encrypted).map_err(decrypt_error)?;
         let reader = decryptor.decrypt(identities.iter().map(|identity| &**identity as &dyn age::Identity));
-        Ok(Box::new(Opened {
+        Ok(Box::new(DecryptingReader {
             path: path.to_owned(),
-            reader: reader.map_err(refused)?,
+            reader: reader.map_err(decrypt_error)?,
         }))
     }
 }
@@ -151,13 +150,13 @@ fn name_error(path: &str, error: &io::Error) -> io::Error {
     }
 }
 
-/// Gives errors the name of the piece.
-struct Opened<R> {
+/// Adds the object's path to read errors.
+struct DecryptingReader<R> {
     path: String,
     reader: R,
 }
 
-impl<R: Read> Read for Opened<R> {
+impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.reader.read(out).map_err(|error| name_error(&self.path, &error))
     }
@@ -169,7 +168,7 @@ mod tests {
     use crate::Target;
 
     #[test]
-    fn only_who_has_the_key_reads() {
+    fn reading_requires_the_identity() {
         let temp = tempfile::tempdir().unwrap();
         let key = temp.path().join("key.txt");
         let identity = age::pq::Identity::generate();
@@ -180,14 +179,14 @@ mod tests {
         target.put("a/piece", b"secret").unwrap();
         let raw = std::fs::read(temp.path().join("target/a/piece.age")).unwrap();
         assert!(raw.starts_with(b"age-encryption.org/v1") && !raw.windows(6).any(|part| part == b"secret"));
-        // Whoever lists finds the same names.
+        // `list` strips the `.age` suffix.
         assert_eq!(target.list("a", "").unwrap()[0].name, "piece");
         assert!(target.read("a/piece").is_err_and(|error| error.to_string().contains("--identity")));
         let holder = Target::open(&crate::target::with_identity(&url, key.to_str().unwrap())).unwrap();
         let mut read = String::new();
         holder.read("a/piece").unwrap().read_to_string(&mut read).unwrap();
         assert_eq!(read, "secret");
-        // What is not encrypted stays readable.
+        // Unencrypted objects stay readable.
         Target::open(&url).unwrap().put("a/plain", b"old").unwrap();
         assert!(holder.read("a/plain").is_ok());
         target.remove("a/piece").unwrap();
@@ -195,9 +194,9 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_public() {
-        for wrong in ["age1", "AGE-SECRET-KEY-1QQQ", ""] {
-            assert!(Recipients::parse(&[wrong.to_owned()]).is_err(), "{wrong}");
+    fn rejects_anything_but_public_keys() {
+        for invalid in ["age1", "AGE-SECRET-KEY-1QQQ", ""] {
+            assert!(Recipients::parse(&[invalid.to_owned()]).is_err(), "{invalid}");
         }
         assert!(Recipients::parse(&[]).unwrap().is_empty());
     }

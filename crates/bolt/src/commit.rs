@@ -1,8 +1,7 @@
-//! Makes a transaction durable: page images, sync, meta, sync; and only then visible.
+//! Commit: write the pages, sync, write the meta page, sync, and only then publish to readers.
 //!
-//! Until the first write everything can be undone. After a write or sync has failed nobody knows what the file holds,
-//! so the database takes no more commits (and is not asked again: an error of fdatasync may be reported once and
-//! forgotten).
+//! Until the first write, a commit can be undone. After a failed write or sync, the file's content is unknown, so the
+//! database rejects all further commits. It never retries, because fdatasync may report an error only once.
 
 use std::io;
 use std::sync::Arc;
@@ -18,75 +17,74 @@ use crate::version::Version;
 use crate::write::{CommitStats, OpenBucket, ROOT, WriteTx};
 use crate::{CommitError, PageError, PageFault};
 
-/// bbolt grows files above this size by this much at once.
+/// As in bbolt, a file above this size grows in steps of this size.
 const GROWTH_BYTES: u64 = 16 << 20;
-/// One call writes at most this much: beyond, nothing is gained.
-const KEEP_BYTES: usize = 64 << 20;
+/// The largest page buffer that is kept for the next commit.
+const MAX_RETAINED_BYTES: usize = 64 << 20;
 
-/// How the pages of a commit are chosen.
+/// How a commit allocates pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// Long runs first.
+    /// Prefers long runs of free pages, to need fewer writes.
     Runs,
-    /// The lowest pages first, and the high-water mark falls over what is free below it, to `limit` or lower; else
-    /// there is no commit. Pages in `avoid` are not taken.
+    /// Allocates the lowest pages outside `avoid`, and lowers the high-water mark past trailing free pages. The commit
+    /// is abandoned if the mark would end above `limit`.
     Lowest { limit: PageId, avoid: Run },
 }
 
-/// What a commit is at. Told as it begins, so that whoever has a clock can time the parts.
+/// A stage of a commit. It is reported as it begins, so that a caller with a clock can time it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Nodes with too little in them are merged.
+    /// Underfull nodes are merged.
     Rebalance,
-    /// Changed nodes become pages.
+    /// Dirty nodes are split and serialized to pages.
     Spill,
-    /// Pages and meta are written and synced.
+    /// The pages and the meta page are written and synced.
     Write,
 }
 
-/// A commit whose bytes are ready and whose pages are taken.
+/// A commit whose pages are allocated and serialized, but not yet written.
 struct Prepared {
     meta: Meta,
     segments: Vec<Segment>,
     out: Vec<u8>,
     freed: Vec<Run>,
-    taken: Vec<Run>,
+    allocated: Vec<Run>,
 }
 
 impl WriteTx<'_> {
     /// Makes the changes durable and visible to new readers: data, sync, meta, sync.
     ///
     /// # Errors
-    /// `Page` if the file is damaged where it had to be read: nothing was written. After `Disk` the database is
-    /// poisoned.
+    /// `Page` if a page that the commit needs is corrupt; nothing was written. After `Disk`, the database is poisoned.
     pub fn commit(self) -> Result<CommitStats, CommitError> {
-        self.commit_telling(&mut |_| {})
+        self.commit_with_observer(&mut |_| {})
     }
 
-    /// The same, telling at each change what it is at.
+    /// Like [`WriteTx::commit`], but calls `on_stage` at the start of each stage. Stages can repeat.
     ///
     /// # Errors
     /// As [`WriteTx::commit`].
-    pub fn commit_telling(self, at: &mut dyn FnMut(Stage)) -> Result<CommitStats, CommitError> {
-        let committed = self.commit_placed(Placement::Runs, at)?;
-        Ok(committed.expect("long runs may raise the mark, so there is room"))
+    pub fn commit_with_observer(self, on_stage: &mut dyn FnMut(Stage)) -> Result<CommitStats, CommitError> {
+        let committed = self.commit_placed(Placement::Runs, on_stage)?;
+        Ok(committed.expect("this placement can always raise the high-water mark"))
     }
 
-    /// `None` if the pages did not fit below the mark where they had to; nothing was done then.
+    /// Returns `None`, without writing, if the pages do not fit below the placement's limit.
     pub(crate) fn commit_placed(
         mut self,
         placement: Placement,
-        at: &mut dyn FnMut(Stage),
+        on_stage: &mut dyn FnMut(Stage),
     ) -> Result<Option<CommitStats>, CommitError> {
         let handle = Arc::clone(&self.db.handle);
         if let Some(reason) = &self.writer.poisoned {
             let (path, reason) = (handle.path.clone(), reason.clone());
             return Err(CommitError::Poisoned { path, reason });
         }
-        let Some(mut prepared) = self.prepare(placement, at)? else {
+        let Some(mut prepared) = self.prepare(placement, on_stage)? else {
             return Ok(None);
         };
-        at(Stage::Write);
+        on_stage(Stage::Write);
         let base = Arc::clone(&self.tree.base);
         let writer: &mut Writer = &mut self.writer;
         let written = write_out(writer, &base, &mut prepared);
@@ -96,7 +94,10 @@ impl WriteTx<'_> {
         let map = written?;
         let meta = prepared.meta;
         writer.freelist.retire(meta.txid, &prepared.freed);
-        prepared.taken.iter().for_each(|run| writer.freelist.wrote(meta.txid, run.start));
+        prepared
+            .allocated
+            .iter()
+            .for_each(|run| writer.freelist.record_allocation(meta.txid, run.start));
         writer.older_mark = base.meta.mark;
         let stats = CommitStats {
             txid: meta.txid,
@@ -104,77 +105,81 @@ impl WriteTx<'_> {
             writes: prepared.segments.len() as u64,
             pages_freed: prepared.freed.iter().map(|run| run.len).sum(),
         };
-        if prepared.out.capacity() <= KEEP_BYTES {
+        if prepared.out.capacity() <= MAX_RETAINED_BYTES {
             writer.out = prepared.out;
         }
         self.db.publish(writer, Arc::new(Version { meta, map, handle }));
-        self.db.note_free_pages(writer);
+        self.db.update_page_counts(writer);
         Ok(Some(stats))
     }
 
-    /// Lays out all pages. On an error, and if they do not fit, nothing is taken.
-    fn prepare(&mut self, placement: Placement, at: &mut dyn FnMut(Stage)) -> Result<Option<Prepared>, PageError> {
+    /// Allocates and serializes all pages. On an error, or if they do not fit, it returns them to the freelist.
+    fn prepare(
+        &mut self,
+        placement: Placement,
+        on_stage: &mut dyn FnMut(Stage),
+    ) -> Result<Option<Prepared>, PageError> {
         let base = Arc::clone(&self.tree.base);
         let sync_freelist = self.db.options.freelist_sync;
         let writer: &mut Writer = &mut self.writer;
         let out = std::mem::take(&mut writer.out);
-        let mut to = Spill::new(&mut writer.freelist, base.handle.page_size, base.meta.mark, out);
+        let mut spill = Spill::new(&mut writer.freelist, base.handle.page_size, base.meta.mark, out);
         if let Placement::Lowest { avoid, .. } = placement {
-            to.lowest = Some(avoid);
-            to.lower_mark();
+            spill.lowest = Some(avoid);
+            spill.lower_mark();
         }
-        let mut trees = Trees {
+        let mut spiller = BucketSpiller {
             tree: &mut self.tree,
             buckets: &mut self.buckets,
             path: Vec::new(),
-            at,
+            on_stage,
         };
-        let laid_out = trees.lay_out(&mut to, sync_freelist);
+        let laid_out = spiller.lay_out(&mut spill, sync_freelist);
         let (root, freelist) = match laid_out {
             Ok(pages) => pages,
             Err(error) => {
-                to.undo();
+                spill.undo();
                 return Err(error);
             }
         };
-        to.give_back_rest();
-        if matches!(placement, Placement::Lowest { limit, .. } if to.mark > limit) {
-            to.undo();
+        spill.release_rest();
+        if matches!(placement, Placement::Lowest { limit, .. } if spill.mark > limit) {
+            spill.undo();
             return Ok(None);
         }
         let meta = Meta {
             root,
             root_sequence: self.buckets[ROOT].sequence,
             freelist,
-            mark: to.mark,
+            mark: spill.mark,
             txid: base.meta.txid + 1,
             page_size: base.meta.page_size,
         };
         Ok(Some(Prepared {
             meta,
             freed: std::mem::take(&mut self.tree.freed),
-            taken: std::mem::take(&mut to.taken),
-            segments: std::mem::take(&mut to.segments),
-            out: std::mem::take(&mut to.out),
+            allocated: std::mem::take(&mut spill.allocated),
+            segments: std::mem::take(&mut spill.segments),
+            out: std::mem::take(&mut spill.out),
         }))
     }
 }
 
-/// The trees of a transaction on their way to pages.
-struct Trees<'t> {
+/// Rebalances and spills the buckets of a transaction.
+struct BucketSpiller<'t> {
     tree: &'t mut Tree,
     buckets: &'t mut Vec<OpenBucket>,
     path: Vec<(NodeId, usize)>,
-    at: &'t mut dyn FnMut(Stage),
+    on_stage: &'t mut dyn FnMut(Stage),
 }
 
-impl Trees<'_> {
-    /// Lays out all changed buckets and the free list; returns the pages of the root and of the list.
-    fn lay_out(&mut self, to: &mut Spill<'_>, sync_freelist: bool) -> Result<(PageId, PageId), PageError> {
-        (self.at)(Stage::Spill);
-        self.spill_bucket(ROOT, to)?;
+impl BucketSpiller<'_> {
+    /// Spills all dirty buckets and the freelist. Returns the page IDs of the root and the freelist.
+    fn lay_out(&mut self, spill: &mut Spill<'_>, sync_freelist: bool) -> Result<(PageId, PageId), PageError> {
+        (self.on_stage)(Stage::Spill);
+        self.spill_bucket(ROOT, spill)?;
         let Child::Page(root) = self.buckets[ROOT].root else {
-            unreachable!("the root was laid out")
+            unreachable!("the root was spilled")
         };
         let old_list = self.tree.base.meta.freelist;
         if old_list != NO_FREELIST {
@@ -182,33 +187,33 @@ impl Trees<'_> {
             let len = u64::from(header.overflow) + 1;
             self.tree.freed.push(Run { start: old_list, len });
         }
-        // Now every free page is in the free list again, where the check looks for them.
-        to.give_back_rest();
-        self.check_freed(to)?;
+        // Return unused pages first, so that `check_freed` sees every free page in the freelist.
+        spill.release_rest();
+        self.check_freed(spill)?;
         let list = if sync_freelist {
-            lay_out_freelist(to, &self.tree.freed)
+            lay_out_freelist(spill, &self.tree.freed)
         } else {
             NO_FREELIST
         };
         Ok((root, list))
     }
 
-    /// Lays out a bucket and those nested in it. Returns its new value for its parent if it changed.
-    fn spill_bucket(&mut self, at: usize, to: &mut Spill<'_>) -> Result<Option<Vec<u8>>, PageError> {
+    /// Spills a bucket and its nested buckets. If it changed, returns its new value in the parent bucket.
+    fn spill_bucket(&mut self, at: usize, spill: &mut Spill<'_>) -> Result<Option<Vec<u8>>, PageError> {
         let nested: Vec<(Vec<u8>, usize)> =
             self.buckets[at].children.iter().map(|(name, id)| (name.clone(), *id)).collect();
         for (name, id) in nested {
-            if let Some(value) = self.spill_bucket(id, to)? {
+            if let Some(value) = self.spill_bucket(id, spill)? {
                 let bucket = &mut self.buckets[at];
                 self.tree.path_to(&mut bucket.root, &name, &mut self.path)?;
-                let entry = self.tree.keep(&name, &value, BUCKET_FLAG);
+                let entry = self.tree.copy_to_arena(&name, &value, BUCKET_FLAG);
                 self.tree.insert(&mut bucket.root, &self.path, entry);
                 bucket.dirty = true;
             }
         }
         let bucket = &mut self.buckets[at];
         if !bucket.dirty {
-            // Nodes that were made and not changed keep the pages they were made from.
+            // Nodes that were loaded but not changed keep their pages.
             if let Child::Node(node) = bucket.root {
                 bucket.root = self.tree.nodes[node].page.map_or(bucket.root, |run| Child::Page(run.start));
             }
@@ -217,16 +222,16 @@ impl Trees<'_> {
         bucket.dirty = false;
         let (fill, sequence) = (bucket.fill, bucket.sequence);
         if let Child::Node(root) = bucket.root {
-            (self.at)(Stage::Rebalance);
+            (self.on_stage)(Stage::Rebalance);
             let root = self.tree.rebalance(root, fill)?;
-            (self.at)(Stage::Spill);
+            (self.on_stage)(Stage::Spill);
             if at != ROOT
                 && let Some(value) = self.tree.inline_value(root, sequence)
             {
                 self.tree.discard(root);
                 return Ok(Some(value));
             }
-            bucket.root = Child::Page(self.tree.spill(root, fill, to));
+            bucket.root = Child::Page(self.tree.spill(root, fill, spill));
         }
         let Child::Page(root) = bucket.root else {
             unreachable!("a root is a node or a page")
@@ -234,19 +239,19 @@ impl Trees<'_> {
         Ok(Some(BucketHeader { root, sequence }.encode().to_vec()))
     }
 
-    /// In a sound file each page given up was in use, once. If not, two parents share it, and giving it to a third
-    /// would lose data.
-    fn check_freed(&mut self, to: &Spill<'_>) -> Result<(), PageError> {
-        let mut taken: Vec<Run> = to.taken.clone();
-        taken.sort_unstable();
+    /// Checks that each freed page was in use, and is freed once. Otherwise the file is corrupt: two parents share the
+    /// page, and reusing it would lose data.
+    fn check_freed(&mut self, spill: &Spill<'_>) -> Result<(), PageError> {
+        let mut allocated: Vec<Run> = spill.allocated.clone();
+        allocated.sort_unstable();
         self.tree.freed.sort_unstable();
         let mut end = 2;
         for run in &self.tree.freed {
-            let after = taken.partition_point(|taken| taken.start < run.start + run.len);
-            let retaken = after
+            let after = allocated.partition_point(|allocated| allocated.start < run.start + run.len);
+            let reallocated = after
                 .checked_sub(1)
-                .is_some_and(|last| taken[last].start + taken[last].len > run.start);
-            if run.start < end || retaken || !to.freelist.is_in_use(*run) {
+                .is_some_and(|last| allocated[last].start + allocated[last].len > run.start);
+            if run.start < end || reallocated || !spill.freelist.is_in_use(*run) {
                 return Err(self.tree.base.fault(run.start, PageFault::AlreadyFreed));
             }
             end = run.start + run.len;
@@ -255,20 +260,20 @@ impl Trees<'_> {
     }
 }
 
-fn lay_out_freelist(to: &mut Spill<'_>, freed: &[Run]) -> PageId {
-    to.give_back_rest();
+fn lay_out_freelist(spill: &mut Spill<'_>, freed: &[Run]) -> PageId {
+    spill.release_rest();
     let freed_pages: u64 = freed.iter().map(|run| run.len).sum();
-    // The list's own pages may come out of it, so it can only become shorter than this.
-    let most = to.freelist.free_pages() + to.freelist.pending_pages() + freed_pages;
-    let bytes = freelist::stored_bytes(usize::try_from(most).expect("a list of pages in memory"));
-    let page_size = to.page_size;
-    let (id, image) = to.place(bytes, 1);
+    // An upper bound: allocating the freelist's own pages can only shorten it.
+    let max_ids = spill.freelist.free_pages() + spill.freelist.pending_pages() + freed_pages;
+    let bytes = freelist::stored_bytes(usize::try_from(max_ids).expect("a list of pages in memory"));
+    let page_size = spill.page_size;
+    let (id, image) = spill.allocate_image(bytes, 1);
     let overflow = (image.len() / page_size - 1) as u32;
-    to.give_back_rest();
-    let mut ids = to.freelist.all();
+    spill.release_rest();
+    let mut ids = spill.freelist.all();
     ids.extend(freed.iter().flat_map(|run| run.start..run.start + run.len));
     ids.sort_unstable();
-    let image = to.last_image(bytes.div_ceil(page_size));
+    let image = spill.last_image(bytes.div_ceil(page_size));
     let count = freelist::encode(&ids, &mut image[crate::page::HEADER..]);
     let header = Header {
         id,
@@ -280,7 +285,7 @@ fn lay_out_freelist(to: &mut Spill<'_>, freed: &[Run]) -> PageId {
     id
 }
 
-/// Writes and syncs the pages, then the meta. Returns the map for the new commit.
+/// Writes and syncs the pages, then the meta page. Returns the memory map for the new version.
 fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Result<Arc<dyn world::Map>, CommitError> {
     let handle = &base.handle;
     let page_size = handle.page_size as u64;

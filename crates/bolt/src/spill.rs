@@ -1,8 +1,8 @@
-//! From changed nodes to page images: small nodes are merged, big ones split, pages allocated, bytes laid out.
+//! Rebalance and spill: merges small nodes, splits large ones, allocates pages and serializes them. It does no I/O.
 //!
-//! Thresholds are bbolt's, except for large values. Goes from the leaves up, so that a parent knows its children's pages; all new pages of one
-//! parent's children are allocated together and laid out in key order, which makes runs that one call writes. Nothing
-//! is written here.
+//! The thresholds are bbolt's, except for large values. Spilling goes from the leaves up, so that a parent knows its
+//! children's page IDs. The children of one parent are allocated together and in key order, so that one write can cover
+//! them.
 
 use crate::PageError;
 use crate::PageFault;
@@ -11,31 +11,31 @@ use crate::page::{BRANCH, BucketHeader, ELEMENT, HEADER, Header, LEAF, MAX_DEPTH
 use crate::split::{separate_large, split};
 use crate::tree::{Body, BranchEntry, Child, LeafEntry, NodeId, Tree};
 
-/// Page images that lie in `out` and belong to contiguous pages.
+/// Contiguous pages, serialized in `Spill::out`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Segment {
     pub run: Run,
-    /// Where in `out` the first one begins.
+    /// The offset of the first page in `out`.
     pub at: usize,
 }
 
-/// The pages a transaction takes, and what is to be written to them.
+/// A transaction's allocated pages and their content.
 pub(crate) struct Spill<'w> {
     pub freelist: &'w mut Freelist,
     pub page_size: usize,
-    /// The high-water mark, raised when no free run has room.
+    /// The high-water mark. It rises when no free run is long enough.
     pub mark: PageId,
-    /// Takes the lowest pages there are, but for those in this run, instead of the longest runs: for reclaim.
+    /// Set by `reclaim`: allocate the lowest free pages outside this run, instead of long runs.
     pub lowest: Option<Run>,
-    /// What is left of the free run at hand.
+    /// The unused remainder of the current free run.
     rest: Option<Run>,
-    /// All pages taken.
-    pub taken: Vec<Run>,
+    /// All allocated pages.
+    pub allocated: Vec<Run>,
     pub segments: Vec<Segment>,
     pub out: Vec<u8>,
     old_mark: PageId,
-    /// What the mark fell over.
-    cut: Vec<Run>,
+    /// The free runs that lowering the mark removed from the freelist.
+    trimmed: Vec<Run>,
 }
 
 impl<'w> Spill<'w> {
@@ -47,53 +47,53 @@ impl<'w> Spill<'w> {
             mark,
             lowest: None,
             rest: None,
-            taken: Vec::new(),
+            allocated: Vec::new(),
             segments: Vec::new(),
             out,
             old_mark: mark,
-            cut: Vec::new(),
+            trimmed: Vec::new(),
         }
     }
 
-    /// Gives back what was taken: nothing of it was written.
+    /// Returns the allocated pages to the freelist, and restores the mark. None of them may have been written.
     pub fn undo(&mut self) {
-        self.give_back_rest();
-        // Pages taken by raising the mark were nobody's before, unless the mark had been lowered below them.
-        let lowest_mark = self.cut.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
-        for run in self.taken.drain(..).filter(|run| run.start < lowest_mark) {
-            self.freelist.give(run);
+        self.release_rest();
+        // Pages from raising the mark were either never in the freelist, or are part of `trimmed`.
+        let lowest_mark = self.trimmed.iter().map(|run| run.start).min().unwrap_or(self.old_mark);
+        for run in self.allocated.drain(..).filter(|run| run.start < lowest_mark) {
+            self.freelist.free_run(run);
         }
-        self.cut.drain(..).for_each(|run| self.freelist.give(run));
+        self.trimmed.drain(..).for_each(|run| self.freelist.free_run(run));
         self.mark = self.old_mark;
     }
 
-    pub fn give_back_rest(&mut self) {
+    pub fn release_rest(&mut self) {
         if let Some(rest) = self.rest.take() {
-            self.freelist.give(rest);
+            self.freelist.free_run(rest);
         }
     }
 
-    /// Lets the mark fall over the free pages below it.
+    /// Lowers the high-water mark past trailing free pages.
     pub fn lower_mark(&mut self) {
         while let Some(run) = self.freelist.take_tail(self.mark) {
             self.mark = run.start;
-            self.cut.push(run);
+            self.trimmed.push(run);
         }
     }
 
-    /// The image that `place` gave last, of this many pages.
+    /// The buffer that `allocate_image` returned last, which has `pages` pages.
     pub fn last_image(&mut self, pages: usize) -> &mut [u8] {
         let at = self.out.len() - pages * self.page_size;
         &mut self.out[at..]
     }
 
-    /// Takes `need` contiguous pages; `want` are needed in all before long.
+    /// Allocates `need` contiguous pages. `want` is the total that is expected soon, to choose a run that fits it all.
     fn allocate(&mut self, need: u64, want: u64) -> PageId {
         let start = self.allocate_free(need, want).unwrap_or_else(|| {
             self.mark += need;
             self.mark - need
         });
-        self.taken.push(Run { start, len: need });
+        self.allocated.push(Run { start, len: need });
         start
     }
 
@@ -105,7 +105,7 @@ impl<'w> Spill<'w> {
             Some(rest) if rest.len >= need => rest,
             rest => {
                 let run = self.freelist.take(need, want.max(need));
-                rest.into_iter().for_each(|rest| self.freelist.give(rest));
+                rest.into_iter().for_each(|rest| self.freelist.free_run(rest));
                 run?
             }
         };
@@ -118,8 +118,8 @@ impl<'w> Spill<'w> {
         Some(run.start)
     }
 
-    /// Room for `pages` page images, zeroed, for pages newly taken.
-    pub fn place(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
+    /// Allocates enough pages for `bytes`. Returns the first page's ID, and a zeroed buffer for their content.
+    pub fn allocate_image(&mut self, bytes: usize, want: u64) -> (PageId, &mut [u8]) {
         let pages = bytes.div_ceil(self.page_size);
         let start = self.allocate(pages as u64, want);
         let at = self.out.len();
@@ -133,10 +133,9 @@ impl<'w> Spill<'w> {
     }
 }
 
-/// Merges and collapses.
+/// Rebalancing.
 impl Tree {
-    /// Merges the nodes under a root that have become too small, and lowers the tree if its root has one child left.
-    /// Returns the root.
+    /// Merges the underfull nodes under a root, and collapses a root with a single child. Returns the new root.
     pub fn rebalance(&mut self, mut root: NodeId, fill: f32) -> Result<NodeId, PageError> {
         let threshold = (self.base.handle.page_size as f32 * fill) as usize / 2;
         self.rebalance_under(root, threshold)?;
@@ -154,7 +153,7 @@ impl Tree {
                 _ => return Ok(root),
             }
         }
-        Err(self.base.circle(0, MAX_DEPTH as u64))
+        Err(self.base.cycle_fault(0, MAX_DEPTH as u64))
     }
 
     fn rebalance_under(&mut self, id: NodeId, threshold: usize) -> Result<(), PageError> {
@@ -180,14 +179,15 @@ impl Tree {
         while let Some((child, siblings)) = self.child_at(id, index) {
             let too_small = |node: &crate::tree::Node| {
                 // Unlike in bbolt, a large value stays alone in its leaf: a merge would rewrite the neighbor.
-                let least = if matches!(node.body, Body::Leaf(_)) { 0 } else { 2 };
-                node.shrunk && (node.body.len() <= least || node.body.size() <= threshold)
+                let min_keys = if matches!(node.body, Body::Leaf(_)) { 0 } else { 2 };
+                node.unbalanced && (node.body.len() <= min_keys || node.body.size() <= threshold)
             };
             match child {
                 Child::Node(child) if siblings > 1 && too_small(&self.nodes[child]) => {
                     let left = index.saturating_sub(1);
                     self.merge(id, left)?;
-                    // An only child has siblings now. It may have one child itself, and bbolt panics on such a branch.
+                    // A former only child now has siblings. It may have a single child itself, and bbolt panics on such
+                    // a branch.
                     let merged = self.child_node(id, left)?;
                     self.merge_small_children(merged, threshold)?;
                     index = left;
@@ -217,7 +217,7 @@ impl Tree {
             }
             _ => true,
         });
-        self.nodes[id].shrunk |= entries.len() < before;
+        self.nodes[id].unbalanced |= entries.len() < before;
         self.nodes[id].body = Body::Branch(entries);
     }
 
@@ -239,20 +239,20 @@ impl Tree {
         if let Body::Branch(entries) = &mut self.nodes[parent].body {
             entries.remove(left + 1);
         }
-        self.nodes[into].shrunk = true;
-        self.nodes[parent].shrunk = true;
+        self.nodes[into].unbalanced = true;
+        self.nodes[parent].unbalanced = true;
         Ok(())
     }
 }
 
-/// Splits and page images.
+/// Splitting and serialization.
 impl Tree {
-    /// Lays out all nodes under a root; returns the root's page.
-    pub fn spill(&mut self, mut root: NodeId, fill: f32, to: &mut Spill<'_>) -> PageId {
-        self.spill_children(root, fill, to);
+    /// Serializes all nodes under a root, and returns the root's page ID.
+    pub fn spill(&mut self, mut root: NodeId, fill: f32, spill_state: &mut Spill<'_>) -> PageId {
+        self.spill_children(root, fill, spill_state);
         loop {
             let mut parts = Vec::new();
-            self.spill_node(root, fill, 0, to, &mut parts);
+            self.spill_node(root, fill, 0, spill_state, &mut parts);
             if let [
                 BranchEntry {
                     child: Child::Page(page), ..
@@ -265,20 +265,23 @@ impl Tree {
         }
     }
 
-    fn spill_children(&mut self, id: NodeId, fill: f32, to: &mut Spill<'_>) {
+    fn spill_children(&mut self, id: NodeId, fill: f32, spill_state: &mut Spill<'_>) {
         let Body::Branch(entries) = &mut self.nodes[id].body else {
             return;
         };
         let entries = std::mem::take(entries);
         for entry in &entries {
             if let Child::Node(child) = entry.child {
-                self.spill_children(child, fill, to);
+                self.spill_children(child, fill, spill_state);
             }
         }
         let want: usize = entries
             .iter()
             .map(|entry| match entry.child {
-                Child::Node(child) => self.nodes[child].body.size().div_ceil((to.page_size as f32 * fill) as usize),
+                Child::Node(child) => self.nodes[child]
+                    .body
+                    .size()
+                    .div_ceil((spill_state.page_size as f32 * fill) as usize),
                 Child::Page(_) => 0,
             })
             .sum();
@@ -286,29 +289,29 @@ impl Tree {
         let mut spilled = Vec::with_capacity(entries.len());
         for entry in entries {
             match entry.child {
-                Child::Node(child) => want = self.spill_node(child, fill, want, to, &mut spilled),
+                Child::Node(child) => want = self.spill_node(child, fill, want, spill_state, &mut spilled),
                 Child::Page(_) => spilled.push(entry),
             }
         }
         self.nodes[id].body = Body::Branch(spilled);
     }
 
-    /// Splits one node, whose children are pages by now, into page images, and adds an entry for each to `parts`.
-    /// Returns what is still wanted for its siblings.
+    /// Splits and serializes a node whose children are already spilled, and adds a branch entry for each page to
+    /// `parts`. Returns the `want` that remains for its siblings.
     fn spill_node(
         &mut self,
         id: NodeId,
         fill: f32,
         mut want: u64,
-        to: &mut Spill<'_>,
+        spill_state: &mut Spill<'_>,
         parts: &mut Vec<BranchEntry>,
     ) -> u64 {
         match self.discard(id) {
             Body::Leaf(entries) => {
                 let sizes = entries.iter().map(LeafEntry::bytes);
-                let leaves = split(sizes, entries.len(), to.page_size, fill);
-                for (from, until, bytes) in separate_large(leaves, |at| entries[at].bytes(), to.page_size) {
-                    let (page, image) = to.place(bytes, want);
+                let leaves = split(sizes, entries.len(), spill_state.page_size, fill);
+                for (from, until, bytes) in separate_large(leaves, |at| entries[at].bytes(), spill_state.page_size) {
+                    let (page, image) = spill_state.allocate_image(bytes, want);
                     let overflow = image.len() / self.base.handle.page_size - 1;
                     self.lay_out_leaf(&entries[from..until], page, overflow, image);
                     want = want.saturating_sub(overflow as u64 + 1);
@@ -319,8 +322,8 @@ impl Tree {
             }
             Body::Branch(entries) => {
                 let sizes = entries.iter().map(|entry| entry.key_len as usize);
-                for (from, until, bytes) in split(sizes, entries.len(), to.page_size, fill) {
-                    let (page, image) = to.place(bytes, want);
+                for (from, until, bytes) in split(sizes, entries.len(), spill_state.page_size, fill) {
+                    let (page, image) = spill_state.allocate_image(bytes, want);
                     let overflow = image.len() / self.base.handle.page_size - 1;
                     self.lay_out_branch(&entries[from..until], page, overflow, image);
                     want = want.saturating_sub(overflow as u64 + 1);
@@ -351,7 +354,7 @@ impl Tree {
         let mut data = HEADER + entries.len() * ELEMENT;
         for (index, entry) in entries.iter().enumerate() {
             let Child::Page(child) = entry.child else {
-                unreachable!("children are laid out before their parent")
+                unreachable!("children are spilled before their parent")
             };
             let (at, len) = (HEADER + index * ELEMENT, entry.key_len as usize);
             out[at..at + 4].copy_from_slice(&((data - at) as u32).to_le_bytes());
@@ -362,7 +365,7 @@ impl Tree {
         }
     }
 
-    /// The value of a bucket that fits into its parent's leaf; `None` if it is to have pages of its own.
+    /// The bucket's value as an inline bucket, or `None` if it needs its own pages.
     pub fn inline_value(&self, root: NodeId, sequence: u64) -> Option<Vec<u8>> {
         let Body::Leaf(entries) = &self.nodes[root].body else {
             return None;

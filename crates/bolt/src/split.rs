@@ -1,13 +1,12 @@
-//! Where the entries of a node are cut into pages.
+//! Chooses where to split a node's entries into pages.
 
 use crate::page::{ELEMENT, HEADER};
 
-/// A page that is split keeps at least this many keys in each part.
+/// The minimum number of keys in each part of a split (bbolt's `MinKeysPerPage`).
 const MIN_KEYS: usize = 2;
 
-/// Cuts the entries of a node into pages: ranges of entries with their size in bytes. bbolt's rule: while more than
-/// four are left and they do not fit one page, a page is filled up to `fill` with at least two, and at least two are
-/// left over.
+/// Splits a node's entries into parts of `(start, end, bytes)`, by bbolt's rule: while more than four entries remain
+/// and they do not fit in one page, fill a page up to `fill` with at least two, and leave at least two.
 pub(crate) fn split(
     data: impl Iterator<Item = usize> + Clone,
     count: usize,
@@ -16,13 +15,13 @@ pub(crate) fn split(
 ) -> Vec<(usize, usize, usize)> {
     let threshold = (page_size as f32 * fill) as usize;
     let mut sizes = data.clone().map(|bytes| ELEMENT + bytes);
-    let mut left: usize = HEADER + data.map(|bytes| ELEMENT + bytes).sum::<usize>();
-    let mut parts = Vec::with_capacity(left / threshold.max(1) + 1);
+    let mut remaining: usize = HEADER + data.map(|bytes| ELEMENT + bytes).sum::<usize>();
+    let mut parts = Vec::with_capacity(remaining / threshold.max(1) + 1);
     let mut from = 0;
-    while count - from > 2 * MIN_KEYS && left >= page_size {
+    while count - from > 2 * MIN_KEYS && remaining >= page_size {
         let mut size = HEADER;
         let mut taken = 0;
-        // The entry that no longer fits begins the next page, so sizes are looked at before they are taken.
+        // Peek at the sizes, because the first entry that does not fit starts the next page.
         let mut ahead = sizes.clone();
         while taken + 1 < count - from - MIN_KEYS {
             let next = ahead.next().expect("as many sizes as entries");
@@ -35,20 +34,20 @@ pub(crate) fn split(
         sizes.nth(taken - 1);
         parts.push((from, from + taken, size));
         from += taken;
-        left -= size - HEADER;
+        remaining -= size - HEADER;
     }
-    parts.push((from, count, left));
+    parts.push((from, count, remaining));
     parts
 }
 
-/// Cuts leaves of several pages further, wherever that takes next to no more pages. A change to a leaf rewrites all of it,
-/// so a large value that shares one is written again when its neighbor is added or compacted.
+/// Splits multi-page leaves further, where that needs almost no extra pages. A change rewrites the entire leaf, so a
+/// large value that shares one is rewritten whenever its neighbor is added or compacted.
 pub(crate) fn separate_large(
     leaves: Vec<(usize, usize, usize)>,
     size_of: impl Fn(usize) -> usize,
     page_size: usize,
 ) -> Vec<(usize, usize, usize)> {
-    /// A cut may add one page in this many.
+    /// A split may add one page in this many.
     const TOLERANCE: usize = 32;
     let pages = |bytes: usize| bytes.div_ceil(page_size);
     let mut separated = Vec::with_capacity(leaves.len());
@@ -95,13 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn few_entries_stay_together_however_big() {
+    fn up_to_four_entries_are_never_split() {
         assert_eq!(split([5000, 5000, 5000, 5000].into_iter(), 4, 4096, 0.5).len(), 1);
         assert_eq!(split([].into_iter(), 0, 4096, 0.5), vec![(0, 0, 16)]);
     }
 
     #[test]
-    fn parts_follow_one_another_and_are_filled_as_told() {
+    fn parts_are_contiguous_and_respect_fill() {
         let sizes = vec![529; 1000];
         for (fill, per_page) in [(0.5, 3), (0.9, 6)] {
             let parts = split(sizes.iter().copied(), sizes.len(), 4096, fill);
@@ -119,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn at_least_two_keys_a_page() {
+    fn every_part_has_at_least_two_keys() {
         for (from, until, _) in split(vec![3000; 9].into_iter(), 9, 4096, 0.5) {
             assert!(until - from >= 2);
         }

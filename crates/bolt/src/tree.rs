@@ -1,8 +1,8 @@
-//! The changed part of the trees in a write transaction: nodes in memory above pages in the file.
+//! The in-memory nodes of a write transaction, layered over the pages in the file.
 //!
-//! A node is made from its page when something under it changes; everything not touched stays a page number. Keys and
-//! values are never copied one by one: an entry says where its bytes lie, in the map or in the transaction's arena.
-//! Never allocates pages and never writes: `spill` does.
+//! A page is loaded as a node when something under it changes; untouched subtrees remain page IDs. Entries do not own
+//! their keys and values: they point into the memory map or the transaction's arena. Page allocation is left to
+//! `spill`.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::{PageError, PageFault};
 /// An index into [`Tree::nodes`].
 pub(crate) type NodeId = usize;
 
-/// Where bytes lie: an offset in the file, or with this bit set in the arena.
+/// Marks an entry's offset as one in the arena, not in the file.
 const IN_ARENA: u64 = 1 << 63;
 
-/// A leaf with more entries than this is split in memory when one is put into its midst: moving them costs too much.
-const CROWDED: usize = 2048;
+/// An insert into the middle of a leaf with more entries splits it in memory, because shifting them is too slow.
+const MAX_LEAF_ENTRIES: usize = 2048;
 
-/// A key with its value right behind it.
+/// The location of a key, which its value follows directly.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeafEntry {
     pub at: u64,
@@ -70,7 +70,7 @@ impl Body {
         }
     }
 
-    /// Bytes as a page, header included.
+    /// The serialized size, including the page header.
     pub fn size(&self) -> usize {
         HEADER
             + match self {
@@ -82,17 +82,17 @@ impl Body {
 
 pub(crate) struct Node {
     pub body: Body,
-    /// The pages it was made from, to be given up.
+    /// The pages that it was loaded from, which are freed when it is spilled or discarded.
     pub page: Option<Run>,
-    /// Something was taken out: it may be too small now.
-    pub shrunk: bool,
+    /// An entry was removed, so the node may need rebalancing (bbolt's `unbalanced`).
+    pub unbalanced: bool,
 }
 
 pub(crate) struct Tree {
     pub base: Arc<Version>,
     pub nodes: Vec<Node>,
     pub arena: Vec<u8>,
-    /// Pages that this transaction gives up.
+    /// The pages that this transaction frees.
     pub freed: Vec<Run>,
 }
 
@@ -124,9 +124,9 @@ impl Tree {
         self.bytes(entry.value_at(), entry.value_len as usize)
     }
 
-    /// Keeps a key and its value for the length of the transaction.
+    /// Copies a key and its value into the arena.
     #[inline]
-    pub fn keep(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
+    pub fn copy_to_arena(&mut self, key: &[u8], value: &[u8], flags: u32) -> LeafEntry {
         let at = self.arena.len() as u64 | IN_ARENA;
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(value);
@@ -147,11 +147,15 @@ impl Tree {
     }
 
     fn add(&mut self, body: Body, page: Option<Run>) -> NodeId {
-        self.nodes.push(Node { body, page, shrunk: false });
+        self.nodes.push(Node {
+            body,
+            page,
+            unbalanced: false,
+        });
         self.nodes.len() - 1
     }
 
-    /// A node's copy of a page.
+    /// Loads a page as a node.
     pub fn load(&mut self, id: PageId) -> Result<NodeId, PageError> {
         let page_size = self.base.handle.page_size;
         let node = self.base.node(id)?;
@@ -163,7 +167,7 @@ impl Tree {
         Ok(self.add(body, Some(run)))
     }
 
-    /// A node of an inline bucket, whose page image lies at `at`.
+    /// Loads an inline bucket, whose leaf is at offset `at`.
     pub fn load_inline(&mut self, page: PageId, at: u64, len: usize) -> Result<NodeId, PageError> {
         let data = self.bytes(at, len);
         let body = match NodeRef::new(data, page) {
@@ -173,7 +177,7 @@ impl Tree {
         Ok(self.add(body, None))
     }
 
-    /// The node of a child, made from its page if need be.
+    /// A child as a node, loaded from its page if necessary.
     pub fn child_node(&mut self, parent: NodeId, index: usize) -> Result<NodeId, PageError> {
         let Body::Branch(entries) = &self.nodes[parent].body else {
             unreachable!("a leaf has no children")
@@ -190,18 +194,19 @@ impl Tree {
         }
     }
 
-    /// Where a key is in a leaf, or would be.
-    fn place_in_leaf(&self, entries: &[LeafEntry], key: &[u8]) -> Result<usize, usize> {
+    /// The index of a key in a leaf, or where to insert it.
+    fn search_leaf(&self, entries: &[LeafEntry], key: &[u8]) -> Result<usize, usize> {
         entries.binary_search_by(|entry| self.leaf_key(entry).cmp(key))
     }
 
-    /// The child of a branch under which `key` belongs: the last one whose key is not above it, else the first.
-    pub fn place_in_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
-        let above = |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
-        entries.partition_point(above).saturating_sub(1)
+    /// The index of the child for `key`: the last one whose key is at most `key`, or else the first.
+    pub fn search_branch(&self, entries: &[BranchEntry], key: &[u8]) -> usize {
+        let is_at_most_key =
+            |entry: &BranchEntry| self.bytes(entry.at, entry.key_len as usize).cmp(key) != Ordering::Greater;
+        entries.partition_point(is_at_most_key).saturating_sub(1)
     }
 
-    /// Finds a key without making nodes. The page is for messages.
+    /// Finds a key without loading nodes. Also returns its page ID, for error messages.
     pub fn find(&self, root: Child, key: &[u8]) -> Result<Option<(LeafEntry, PageId)>, PageError> {
         let mut at = root;
         for _ in 0..MAX_DEPTH {
@@ -212,15 +217,15 @@ impl Tree {
                 },
                 Child::Node(node) => match &self.nodes[node].body {
                     Body::Leaf(entries) => {
-                        let found = self.place_in_leaf(entries, key).ok();
+                        let found = self.search_leaf(entries, key).ok();
                         let page = self.nodes[node].page.map_or(0, |run| run.start);
                         return Ok(found.map(|index| (entries[index], page)));
                     }
-                    Body::Branch(entries) => at = entries[self.place_in_branch(entries, key)].child,
+                    Body::Branch(entries) => at = entries[self.search_branch(entries, key)].child,
                 },
             }
         }
-        Err(self.base.circle(0, MAX_DEPTH as u64))
+        Err(self.base.cycle_fault(0, MAX_DEPTH as u64))
     }
 
     fn find_in_page(&self, page: PageId, key: &[u8]) -> Result<Step, PageError> {
@@ -240,8 +245,8 @@ impl Tree {
         Ok(Step::Found(Some(read_leaf(&self.base, &node, index, offset)?)))
     }
 
-    /// Makes nodes from the root down to the leaf where `key` belongs; notes them with the index taken in `path`, the
-    /// leaf last. `root` becomes a node.
+    /// Loads the nodes from `root` to the leaf for `key`. Stores each in `path` with the index of the child taken, the
+    /// leaf last.
     pub fn path_to(&mut self, root: &mut Child, key: &[u8], path: &mut Vec<(NodeId, usize)>) -> Result<(), PageError> {
         path.clear();
         let mut at = self.root_node(root)?;
@@ -251,15 +256,17 @@ impl Tree {
                     path.push((at, 0));
                     return Ok(());
                 }
-                Body::Branch(entries) => self.place_in_branch(entries, key),
+                Body::Branch(entries) => self.search_branch(entries, key),
             };
             path.push((at, index));
             at = self.child_node(at, index)?;
         }
-        Err(self.base.circle(self.nodes[at].page.map_or(0, |run| run.start), MAX_DEPTH as u64))
+        Err(self
+            .base
+            .cycle_fault(self.nodes[at].page.map_or(0, |run| run.start), MAX_DEPTH as u64))
     }
 
-    /// The node of a root, made from its page if need be.
+    /// A root as a node, loaded from its page if necessary.
     pub fn root_node(&mut self, root: &mut Child) -> Result<NodeId, PageError> {
         match *root {
             Child::Node(node) => Ok(node),
@@ -271,9 +278,9 @@ impl Tree {
         }
     }
 
-    /// Whether `key` is above all in this leaf, which is not empty.
+    /// Whether the leaf is nonempty, and `key` is greater than all its keys.
     #[inline]
-    pub fn is_beyond(&self, leaf: NodeId, key: &[u8]) -> bool {
+    pub fn is_after_last_key(&self, leaf: NodeId, key: &[u8]) -> bool {
         match &self.nodes[leaf].body {
             Body::Leaf(entries) => entries.last().is_some_and(|last| self.leaf_key(last) < key),
             Body::Branch(_) => false,
@@ -287,24 +294,24 @@ impl Tree {
         }
     }
 
-    /// Puts an entry in place of the one with its key, or between its neighbours. `path` is from [`Tree::path_to`].
-    /// Returns the leaf if its place is at the end of the whole tree.
+    /// Inserts or replaces an entry. `path` is from [`Tree::path_to`]. Returns the leaf if the entry was appended at
+    /// the end of the entire tree.
     pub fn insert(&mut self, root: &mut Child, path: &[(NodeId, usize)], entry: LeafEntry) -> Option<NodeId> {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        let place = self.place_in_leaf(entries, self.leaf_key(&entry));
+        let position = self.search_leaf(entries, self.leaf_key(&entry));
         let Body::Leaf(entries) = &mut self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        match place {
+        match position {
             Ok(index) => entries[index] = entry,
             Err(index) => entries.insert(index, entry),
         }
-        let at_end = place == Err(entries.len() - 1);
-        if entries.len() > CROWDED && !at_end {
-            self.split_crowded(root, path);
+        let at_end = position == Err(entries.len() - 1);
+        if entries.len() > MAX_LEAF_ENTRIES && !at_end {
+            self.split_oversized_leaf(root, path);
             return None;
         }
         let rightmost = path[..path.len() - 1]
@@ -313,7 +320,7 @@ impl Tree {
         (at_end && rightmost).then_some(leaf)
     }
 
-    fn split_crowded(&mut self, root: &mut Child, path: &[(NodeId, usize)]) {
+    fn split_oversized_leaf(&mut self, root: &mut Child, path: &[(NodeId, usize)]) {
         let (leaf, _) = path[path.len() - 1];
         let Body::Leaf(entries) = &mut self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
@@ -340,28 +347,28 @@ impl Tree {
     /// Whether `key` names a bucket in the leaf at the end of `path`.
     pub fn is_bucket(&self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         match path.last().map(|(leaf, _)| &self.nodes[*leaf].body) {
-            Some(Body::Leaf(entries)) => self.place_in_leaf(entries, key).is_ok_and(|index| entries[index].is_bucket()),
+            Some(Body::Leaf(entries)) => self.search_leaf(entries, key).is_ok_and(|index| entries[index].is_bucket()),
             _ => false,
         }
     }
 
-    /// Takes an entry out of the leaf at the end of `path`; false if it is not there.
+    /// Removes `key` from the leaf at the end of `path`. Returns false if it is absent.
     pub fn remove(&mut self, path: &[(NodeId, usize)], key: &[u8]) -> bool {
         let (leaf, _) = *path.last().expect("a path ends at a leaf");
         let Body::Leaf(entries) = &self.nodes[leaf].body else {
             unreachable!("a path ends at a leaf")
         };
-        let Ok(index) = self.place_in_leaf(entries, key) else {
+        let Ok(index) = self.search_leaf(entries, key) else {
             return false;
         };
         if let Body::Leaf(entries) = &mut self.nodes[leaf].body {
             entries.remove(index);
         }
-        self.nodes[leaf].shrunk = true;
+        self.nodes[leaf].unbalanced = true;
         true
     }
 
-    /// Gives up a node and its pages; what was in it lives elsewhere now, or nowhere.
+    /// Frees a node's pages, and returns its entries.
     pub fn discard(&mut self, node: NodeId) -> Body {
         let node = &mut self.nodes[node];
         self.freed.extend(node.page.take());
@@ -369,21 +376,20 @@ impl Tree {
     }
 }
 
-/// The pages of whole trees.
+/// Collecting the pages of a deleted bucket.
 impl Tree {
-    /// Adds all pages of a bucket's tree to `out`, and those of the buckets nested in it but for the ones that `skip`
-    /// names.
+    /// Adds the pages of a bucket and its nested buckets to `out`, except the directly nested ones that `skip` selects.
     pub fn collect_pages(
         &self,
         root: Child,
         skip: impl Fn(&[u8]) -> bool,
         out: &mut Vec<Run>,
     ) -> Result<(), PageError> {
-        // The flag: this tree is the bucket's own, so `skip` speaks of the names in it.
+        // The flag is true for the bucket's own tree, the only one to which `skip` applies.
         let mut work = vec![(root, true)];
         while let Some((at, own)) = work.pop() {
             if out.len() as u64 > self.base.meta.mark {
-                return Err(self.base.circle(0, self.base.meta.mark));
+                return Err(self.base.cycle_fault(0, self.base.meta.mark));
             }
             match at {
                 Child::Page(id) => {

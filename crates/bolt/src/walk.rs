@@ -1,11 +1,11 @@
-//! Walks every page that the tree reaches, once, and reports what bbolt refuses: for `check`, and for opening a file
-//! whose list of free pages is not stored.
+//! Visits every reachable page once, and reports the faults that bbolt rejects. Used by `check`, and to rebuild the
+//! freelist on open.
 
 use crate::check::{Fault, Hex, PageCounts, Stack, page_fault};
 use crate::page::{BRANCH, BUCKET_FLAG, Header, LEAF, MAX_DEPTH, NodeRef, PageId};
 use crate::version::{Root, Version};
 
-/// A set of page numbers below a mark, one bit each.
+/// A bitmap of page IDs below a high-water mark.
 pub(crate) struct PageSet(Vec<u64>);
 
 impl PageSet {
@@ -13,15 +13,15 @@ impl PageSet {
         PageSet(vec![0; usize::try_from(mark.div_ceil(64)).expect("a page set of a mapped file")])
     }
 
-    /// All pages below the mark but these.
-    pub fn all_but(ids: &[PageId], mark: PageId) -> PageSet {
+    /// All pages below the mark except `ids`.
+    pub fn all_except(ids: &[PageId], mark: PageId) -> PageSet {
         let mut set = PageSet::new(mark);
         set.0.fill(u64::MAX);
         ids.iter().for_each(|id| set.0[(id / 64) as usize] &= !(1 << (id % 64)));
         set
     }
 
-    /// Whether it was there already.
+    /// Returns whether the page was already in the set, the opposite of `HashSet::insert`.
     pub fn insert(&mut self, id: PageId) -> bool {
         let (word, bit) = (&mut self.0[(id / 64) as usize], 1 << (id % 64));
         let was = *word & bit != 0;
@@ -33,7 +33,7 @@ impl PageSet {
         self.0.get((id / 64) as usize).is_some_and(|word| word & (1 << (id % 64)) != 0)
     }
 
-    /// The runs of pages from `from` to below `to` that are not in the set: first page and length.
+    /// The runs in `from..to` that are not in the set, as first page and length.
     pub fn gaps(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -43,7 +43,7 @@ impl PageSet {
         })
     }
 
-    /// The runs of pages from `from` to below `to` that are in the set.
+    /// The runs in `from..to` that are in the set.
     pub fn runs(&self, from: PageId, to: PageId) -> impl Iterator<Item = (PageId, u64)> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -67,28 +67,28 @@ impl PageSet {
     }
 }
 
-/// What the receiver of a fault wants.
+/// Whether a walk continues after a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keep {
-    Going,
+pub(crate) enum WalkControl {
+    Continue,
     Stop,
 }
 
-/// One walk. Never enters a page twice, so it ends on any file.
-pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
+/// A traversal that never enters a page twice, so it terminates on any file.
+pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
     version: &'v Version,
     freed: Option<&'v PageSet>,
     report: F,
     reached: PageSet,
     counts: PageCounts,
-    /// Nested buckets still to be walked. A list, not recursion: how deep buckets are nested is the file's choice.
+    /// Nested buckets to walk. A list avoids recursion, whose depth the file would control.
     buckets: Vec<Root<'v>>,
     stack: Vec<PageId>,
     stopped: bool,
-    /// No pages are passed over: it pays to read ahead.
-    whole: bool,
-    /// A bucket that is nested in the first one walked, and is not entered.
-    left_out: Option<&'static [u8]>,
+    /// False if the walk skips subtrees, which would make readahead wasteful.
+    use_readahead: bool,
+    /// A bucket to skip, directly nested in the first one walked.
+    skipped_bucket: Option<&'static [u8]>,
     /// Receives the entries of the first bucket walked.
     visit: Option<Visit<'w, 'v>>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> Keep> {
 /// Called with a key and its value.
 pub type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
 
-impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
+impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
     pub fn new(version: &'v Version, freed: Option<&'v PageSet>, report: F) -> Self {
         let mut reached = PageSet::new(version.meta.mark.max(2));
         reached.insert(0);
@@ -110,21 +110,21 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             buckets: Vec::new(),
             stack: Vec::new(),
             stopped: false,
-            whole: true,
-            left_out: None,
+            use_readahead: true,
+            skipped_bucket: None,
             visit: None,
         }
     }
 
-    /// Does not enter these pages.
-    pub fn pass_over(&mut self, pages: &PageSet) {
-        self.whole = false;
+    /// Marks these pages as reached, so that the walk does not enter them.
+    pub fn skip_pages(&mut self, pages: &PageSet) {
+        self.use_readahead = false;
         let reached = &mut self.reached.0;
         reached.resize(reached.len().max(pages.0.len()), 0);
         reached.iter_mut().zip(&pages.0).for_each(|(reached, known)| *reached |= known);
     }
 
-    /// Counts the pages of a stored free list as reached.
+    /// Marks the pages of a stored freelist as reached.
     pub fn mark_freelist(&mut self, id: PageId) {
         if let Ok((header, _)) = self.version.raw(id) {
             (id..=id + u64::from(header.overflow)).for_each(|id| {
@@ -135,12 +135,12 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         }
     }
 
-    /// Does not enter this top-level bucket.
-    pub fn leave_out(&mut self, bucket: Option<&'static [u8]>) {
-        self.left_out = bucket;
+    /// Skips this top-level bucket.
+    pub fn skip_bucket(&mut self, bucket: Option<&'static [u8]>) {
+        self.skipped_bucket = bucket;
     }
 
-    /// Continues an earlier walk with the bucket that it left out.
+    /// Continues an earlier walk with the bucket that it skipped.
     pub fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
         (self.reached, self.visit) = (reached, Some(visit));
         self.buckets_from(root);
@@ -163,20 +163,20 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
                     self.leaf(&node, None, None);
                 }
             }
-            (self.left_out, self.visit) = (None, None);
+            (self.skipped_bucket, self.visit) = (None, None);
             if self.stopped {
                 return;
             }
         }
     }
 
-    /// What was reached, the counts, and whether the walk came to its end.
+    /// Returns the reached pages, their counts, and whether the walk completed.
     pub fn finish(self) -> (PageSet, PageCounts, bool) {
         (self.reached, self.counts, !self.stopped)
     }
 
     fn fault(&mut self, fault: Fault) {
-        if !self.stopped && (self.report)(fault) == Keep::Stop {
+        if !self.stopped && (self.report)(fault) == WalkControl::Stop {
             self.stopped = true;
         }
     }
@@ -185,7 +185,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         Stack(self.stack.iter().copied().chain([page]).collect())
     }
 
-    /// Walks a page and what is under it. Its keys must lie in `min..max`. Returns the highest key found.
+    /// Walks a page and its subtree, whose keys must be in `min..max`. Returns the highest key found.
     fn page(&mut self, id: PageId, min: Option<&'v [u8]>, max: Option<&'v [u8]>) -> Option<&'v [u8]> {
         if self.stopped {
             return None;
@@ -214,7 +214,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             return None;
         };
         if self.stack.len() >= MAX_DEPTH {
-            let error = self.version.circle(id, MAX_DEPTH as u64);
+            let error = self.version.cycle_fault(id, MAX_DEPTH as u64);
             self.fault(page_fault(&error, &self.stack_to(id).0));
             return None;
         }
@@ -228,7 +228,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         highest
     }
 
-    /// Notes that a page was reached; false if it is not to be entered.
+    /// Marks a page as reached. Returns whether to enter it.
     fn reach(&mut self, id: PageId, header: &Header) -> bool {
         let mut twice = false;
         for page in id..=id + u64::from(header.overflow) {
@@ -266,9 +266,9 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
                 self.fault(page_fault(&error, &self.stack));
                 return found;
             };
-            self.order(node.child(index), "branch", index, key, highest, max);
+            self.check_key_order(node.child(index), "branch", index, key, highest, max);
             let next = if index + 1 < node.count { node.key(index + 1) } else { max };
-            if self.whole {
+            if self.use_readahead {
                 self.version.read_ahead(node, index, index == 0);
             }
             found = self.page(node.child(index), Some(key), next);
@@ -291,10 +291,10 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
             if leaf.key.is_empty() {
                 self.fault(Fault::EmptyKey { page: node.id, index });
             }
-            self.order(node.id, "leaf", index, leaf.key, previous, max);
+            self.check_key_order(node.id, "leaf", index, leaf.key, previous, max);
             if leaf.flags & BUCKET_FLAG != 0 {
                 match self.version.bucket_root(node.id, leaf.value) {
-                    Ok(_) if self.left_out == Some(leaf.key) => {}
+                    Ok(_) if self.skipped_bucket == Some(leaf.key) => {}
                     Ok((root, _)) => self.buckets.push(root),
                     Err(error) => self.fault(page_fault(&error, &self.stack)),
                 }
@@ -311,7 +311,7 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
     }
 
     #[inline]
-    fn order(
+    fn check_key_order(
         &mut self,
         page: PageId,
         kind: &'static str,
@@ -320,18 +320,18 @@ impl<'v, 'w, F: FnMut(Fault) -> Keep> Walk<'v, 'w, F> {
         previous: Option<&[u8]>,
         max: Option<&[u8]>,
     ) {
-        let sound = match previous {
+        let is_ordered = match previous {
             Some(previous) if index == 0 => previous <= key,
             Some(previous) => previous < key,
             None => true,
         };
-        if !sound || max.is_some_and(|max| key >= max) {
-            self.disorder(page, kind, index, key, previous, max);
+        if !is_ordered || max.is_some_and(|max| key >= max) {
+            self.report_key_order(page, kind, index, key, previous, max);
         }
     }
 
     #[cold]
-    fn disorder(
+    fn report_key_order(
         &mut self,
         page: PageId,
         kind: &'static str,

@@ -1,4 +1,4 @@
-//! A watch that outlives the connections it goes over.
+//! A watch that resumes after its connection fails.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use api::{Code, Error, Status};
 use crate::channel::is_stale_token;
 use crate::{Client, Receiver, Sender};
 
-/// Between tries to begin anew.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay before reopening the stream.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// One watch on a stream of its own. When the stream breaks it begins a new one behind the last event that it gave.
+/// One watch on its own stream. If the stream fails, the watch resumes after the last event that it returned.
 pub struct Watch {
     client: Client,
     request: WatchCreateRequest,
@@ -22,7 +22,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Begins with the first call of [`Watch::next`].
+    /// The watch starts on the first call of [`Watch::next`].
     pub fn new(client: &Client, request: WatchCreateRequest) -> Watch {
         Watch {
             client: client.clone(),
@@ -32,23 +32,22 @@ impl Watch {
         }
     }
 
-    /// The next answer with events, progress, or the news that the server has ended the watch (`canceled`). May be
-    /// dropped while it waits, and called again.
+    /// Returns the next response with events, a progress notification or a cancellation (`canceled`). Cancel safe.
     ///
     /// # Errors
-    /// A status after which trying again is no use.
+    /// A status that is not retryable.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             let Some((_, receiver)) = &mut self.stream else {
-                match self.begin().await {
+                match self.open_stream().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) => self.pause(error).await?,
+                    Err(error) => self.back_off(error).await?,
                 }
                 continue;
             };
             let next = receiver.message().await;
             let is_rejected = match &next {
-                Ok(Some(answer)) => answer.created && is_stale_token(&answer.cancel_reason),
+                Ok(Some(response)) => response.created && is_stale_token(&response.cancel_reason),
                 Ok(None) => false,
                 Err(error) => is_stale_token(&error.message),
             };
@@ -59,23 +58,23 @@ impl Watch {
                 continue;
             }
             match next {
-                Ok(Some(answer)) => {
-                    self.remember(&answer);
-                    if answer.canceled || !answer.created {
-                        return Ok(answer);
+                Ok(Some(response)) => {
+                    self.advance_start_revision(&response);
+                    if response.canceled || !response.created {
+                        return Ok(response);
                     }
                 }
-                Ok(None) => self.pause(Status::new(Code::Unavailable, "the stream has ended")).await?,
-                Err(error) => self.pause(error).await?,
+                Ok(None) => self.back_off(Status::new(Code::Unavailable, "the stream has ended")).await?,
+                Err(error) => self.back_off(error).await?,
             }
         }
     }
 
-    /// Asks the server how far it is; [`Watch::next`] gives the answer.
+    /// Requests a progress notification, which [`Watch::next`] returns. Does nothing while no stream is open.
     pub async fn request_progress(&self) {
         if let Some((sender, _)) = &self.stream {
             let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-            // A stream that has ended is begun anew by `next`.
+            // If the stream has ended, `next` reopens it.
             let _ = sender
                 .send(&WatchRequest {
                     request_union: Some(progress),
@@ -84,10 +83,10 @@ impl Watch {
         }
     }
 
-    async fn begin(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
+    async fn open_stream(&self) -> Result<(Sender<WatchRequest>, Receiver<WatchResponse>), Status> {
         let (sender, receiver) = self.client.watch().await?;
         let create = RequestUnion::CreateRequest(self.request.clone());
-        // If the stream has ended already, the receiver knows why.
+        // If the stream has already ended, the receiver reports the status.
         let _ = sender
             .send(&WatchRequest {
                 request_union: Some(create),
@@ -96,29 +95,29 @@ impl Watch {
         Ok((sender, receiver))
     }
 
-    /// Where a new stream would have to begin.
-    fn remember(&mut self, answer: &WatchResponse) {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let next = match answer.events.last().and_then(|event| event.kv.as_ref()) {
+    /// Advances the revision at which a new stream would resume.
+    fn advance_start_revision(&mut self, response: &WatchResponse) {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let next = match response.events.last().and_then(|event| event.kv.as_ref()) {
             Some(last) => last.mod_revision + 1,
-            None if answer.canceled => return,
-            // A watch of what is to come begins behind the revision at which it was made.
-            None if answer.created && self.request.start_revision == 0 => revision + 1,
-            None if answer.created => return,
-            // Progress: there is nothing up to here that was not given.
+            None if response.canceled => return,
+            // Without a start revision, the watch begins after the revision at which it was created.
+            None if response.created && self.request.start_revision == 0 => revision + 1,
+            None if response.created => return,
+            // A progress notification: all events up to this revision were delivered.
             None => revision + 1,
         };
         self.request.start_revision = next.max(self.request.start_revision);
     }
 
-    /// Waits before the next try, if there is to be one.
-    async fn pause(&mut self, error: Status) -> Result<(), Status> {
+    /// Drops the stream, and waits before a retry. Returns `error` if it is not retryable.
+    async fn back_off(&mut self, error: Status) -> Result<(), Status> {
         self.stream = None;
-        let halts = !matches!(error.code, Code::Unavailable | Code::Internal) || error.is(Error::NoLeader);
-        if halts {
+        let is_fatal = !matches!(error.code, Code::Unavailable | Code::Internal) || error.is(Error::NoLeader);
+        if is_fatal {
             return Err(error);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
 }

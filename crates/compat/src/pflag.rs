@@ -1,8 +1,8 @@
-//! The `pflag` package under Go's cobra commands: long flags with two dashes, letters with one, flags and arguments
-//! mixed.
+//! The argument parsing of Go's `pflag`, which cobra uses: `--long` flags and `-s` shorthands, interspersed with
+//! positional arguments.
 //!
-//! Knows no flag itself: the caller says which exist and keeps the values. The messages are pflag's; cobra writes
-//! `Error: ` before them.
+//! The caller defines the flags and stores their values. The messages are pflag's, and cobra prefixes them with `Error:
+//! `.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,50 +10,50 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use crate::strconv::{quote, quote_bytes};
 
-/// What the parser needs to know of a flag.
+/// The parser's view of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// The long name, without dashes.
     pub name: String,
-    /// The letter, if it has one.
+    /// The one-letter shorthand, if any.
     pub letter: Option<char>,
-    /// What it means without a value; `None` if it needs one. `true` for booleans.
+    /// The implied value of a bare flag (pflag's `NoOptDefVal`): `true` for booleans, `None` if a value is required.
     pub alone: Option<String>,
 }
 
-/// The flags a command knows.
+/// A command's flag set.
 pub trait Flags {
-    /// The flag of this long name.
+    /// Looks a flag up by its long name.
     fn long(&self, name: &str) -> Option<Spec>;
 
-    /// The flag of this letter.
+    /// Looks a flag up by its shorthand.
     fn short(&self, letter: char) -> Option<Spec>;
 
     /// Sets a flag, by its long name.
     ///
     /// # Errors
-    /// The reason, in the words after the colon of pflag's message.
+    /// The reason, which follows the colon in pflag's message.
     fn set(&mut self, name: &str, value: &str) -> Result<(), String>;
 }
 
-/// Why arguments were refused; the text is pflag's.
+/// A command-line error, with pflag's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParseError {
     /// `-h` or `--help`, where the command has no such flag of its own.
     Help,
-    /// A dash too many, or no name.
+    /// Too many dashes, or an empty name.
     Syntax(String),
     /// No such flag.
     Unknown(String),
-    /// No flag of this letter, in this argument.
+    /// An unknown shorthand, and the rest of its argument.
     UnknownLetter(char, String),
     /// The value is missing.
     NeedsValue(String),
-    /// The value is missing after a letter, in this argument.
+    /// A shorthand without its value, and the rest of its argument.
     LetterNeedsValue(char, String),
-    /// A value that was refused: flag, value, reason.
+    /// An invalid value: flag, value, reason.
     Value(Box<Spec>, String, String),
-    /// A flag or its value in bytes that are no text. It would mean another file, user or key if it were read as one.
+    /// A flag or flag value that is not UTF-8. A lossy conversion would name a different file, user or key.
     NoText(String),
 }
 
@@ -86,46 +86,46 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// What is left when the flags are taken out.
+/// The positional arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rest<A> {
-    /// The other arguments, as they came: keys may be any bytes.
+    /// Unconverted, because keys may be any bytes.
     pub arguments: Vec<A>,
-    /// How many of them stood before `--`; nothing when there was none.
+    /// The number of arguments before `--`, if present.
     pub before_dashes: Option<usize>,
 }
 
-/// Sets the flags among the arguments, in their order, and returns the others. After `--` all are others.
+/// Sets the flags in order, and returns the positional arguments. Everything after `--` is positional.
 ///
 /// # Errors
-/// The first argument that is wrong; the flags before it are set by then.
+/// The first invalid argument. The flags before it have been set.
 pub fn parse<A: AsRef<OsStr> + Clone>(arguments: &[A], flags: &mut dyn Flags) -> Result<Rest<A>, ParseError> {
     let mut rest = Vec::new();
     let mut before_dashes = None;
-    let mut coming = arguments.iter();
-    while let Some(whole) = coming.next() {
-        let Some(argument) = whole.as_ref().to_str() else {
-            if whole.as_ref().as_bytes().starts_with(b"-") {
-                return Err(no_text(whole.as_ref()));
+    let mut remaining = arguments.iter();
+    while let Some(raw) = remaining.next() {
+        let Some(argument) = raw.as_ref().to_str() else {
+            if raw.as_ref().as_bytes().starts_with(b"-") {
+                return Err(not_utf8(raw.as_ref()));
             }
-            rest.push(whole.clone());
+            rest.push(raw.clone());
             continue;
         };
         if argument == "--" {
             before_dashes = Some(rest.len());
-            rest.extend(coming.cloned());
+            rest.extend(remaining.cloned());
             break;
         }
         let mut next = || {
-            let text = |next: &OsStr| next.to_str().map(str::to_owned).ok_or_else(|| no_text(next));
-            coming.next().map(|next| text(next.as_ref())).transpose()
+            let text = |next: &OsStr| next.to_str().map(str::to_owned).ok_or_else(|| not_utf8(next));
+            remaining.next().map(|next| text(next.as_ref())).transpose()
         };
         if let Some(body) = argument.strip_prefix("--") {
             long(body, argument, &mut next, flags)?;
         } else if let Some(letters) = argument.strip_prefix('-').filter(|letters| !letters.is_empty()) {
             short(letters, &mut next, flags)?;
         } else {
-            rest.push(whole.clone());
+            rest.push(raw.clone());
         }
     }
     Ok(Rest {
@@ -134,12 +134,12 @@ pub fn parse<A: AsRef<OsStr> + Clone>(arguments: &[A], flags: &mut dyn Flags) ->
     })
 }
 
-fn no_text(argument: &OsStr) -> ParseError {
+fn not_utf8(argument: &OsStr) -> ParseError {
     ParseError::NoText(quote_bytes(argument.as_bytes()))
 }
 
-/// Gives the argument that follows, if there is one.
-type Next<'a> = dyn FnMut() -> Result<Option<String>, ParseError> + 'a;
+/// Consumes the next argument, if there is one.
+type NextArgument<'a> = dyn FnMut() -> Result<Option<String>, ParseError> + 'a;
 
 fn set(flags: &mut dyn Flags, spec: Spec, value: &str) -> Result<(), ParseError> {
     flags
@@ -147,7 +147,7 @@ fn set(flags: &mut dyn Flags, spec: Spec, value: &str) -> Result<(), ParseError>
         .map_err(|reason| ParseError::Value(Box::new(spec), value.to_owned(), reason))
 }
 
-fn long(body: &str, argument: &str, next: &mut Next<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
+fn long(body: &str, argument: &str, next: &mut NextArgument<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
     if body.starts_with(['-', '=']) {
         return Err(ParseError::Syntax(argument.to_owned()));
     }
@@ -169,9 +169,8 @@ fn long(body: &str, argument: &str, next: &mut Next<'_>, flags: &mut dyn Flags) 
     set(flags, spec, &value)
 }
 
-/// One dash and letters: each a flag, the last of which may have its value right behind it, after `=`, or as the next
-/// argument.
-fn short(letters: &str, next: &mut Next<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
+/// Parses a group of shorthands. The last one may take a value: `-wjson`, `-w=json` or `-w json`.
+fn short(letters: &str, next: &mut NextArgument<'_>, flags: &mut dyn Flags) -> Result<(), ParseError> {
     let mut left = letters;
     while let Some(letter) = left.chars().next() {
         let after = &left[letter.len_utf8()..];
@@ -204,9 +203,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Known(Vec<String>);
+    struct TestFlags(Vec<String>);
 
-    impl Flags for Known {
+    impl Flags for TestFlags {
         fn long(&self, name: &str) -> Option<Spec> {
             let spec = |letter, alone: Option<&str>| {
                 Some(Spec {
@@ -241,9 +240,9 @@ mod tests {
 
     fn run(arguments: &[&str]) -> Result<String, String> {
         let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
-        let mut known = Known::default();
-        let rest = parse(&arguments, &mut known).map_err(|error| error.to_string())?;
-        Ok(format!("{} | {}", known.0.join(" "), rest.arguments.join(" ")))
+        let mut flags = TestFlags::default();
+        let rest = parse(&arguments, &mut flags).map_err(|error| error.to_string())?;
+        Ok(format!("{} | {}", flags.0.join(" "), rest.arguments.join(" ")))
     }
 
     #[test]
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_as_pflag() {
+    fn rejects_as_pflag() {
         for (arguments, want) in [
             (&["--nosuch=1"][..], "unknown flag: --nosuch"),
             (&["-vx"], "unknown shorthand flag: 'x' in -x"),

@@ -1,8 +1,8 @@
-//! `--discovery-endpoints`: members that do not know each other yet meet in another etcd.
+//! v3 discovery (`--discovery-endpoints`): the members of a new cluster find each other through another etcd cluster.
 //!
-//! Whoever makes the cluster writes its size to `/_etcd/registry/TOKEN/_config/size`. Each member writes `NAME=URL` to
-//! `/_etcd/registry/TOKEN/members/ID`; the first of them, in the order in which they came, are the cluster. Runs before
-//! a member's data directory is made, and never again after that.
+//! The operator writes the cluster size to `/_etcd/registry/TOKEN/_config/size`. Each member writes `NAME=URL` to
+//! `/_etcd/registry/TOKEN/members/ID`, and the first `size` members to register form the cluster. Discovery runs only
+//! while the member has no WAL.
 
 use std::time::Duration;
 
@@ -18,11 +18,10 @@ use telemetry::log::{self, Field, error_field, field};
 use crate::startup::Prepared;
 use crate::{Config, InitialCluster};
 
-/// The pause after a failure doubles up to 2^3 s. (Up to 2^8 s in etcd, which so sleeps for minutes while the others
-/// wait for it.)
-const MOST_DOUBLINGS: u32 = 3;
+/// Caps the retry backoff at 2^3 s. etcd's cap is 2^8 s, so a member can sleep for minutes while the others wait.
+const MAX_BACKOFF_EXPONENT: u32 = 3;
 
-/// Why there is no cluster to be found.
+/// A permanent failure of discovery.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     #[error("failed to join discovery cluster ({0})")]
@@ -38,11 +37,11 @@ const BAD_SIZE: &str = "discovery: size key is bad";
 const FULL: &str = "discovery: cluster is full";
 const INVALID_URL: &str = "discovery: invalid peer URL";
 
-/// Finds the cluster to begin with, if the flags say that it is to be discovered. Waits until all its members are
-/// there.
+/// Registers this member, waits for the others, and returns `prepared` with the discovered initial cluster. `None` if
+/// discovery does not apply.
 ///
 /// # Errors
-/// `DiscoveryError`; a service that can't be reached is none: it is asked again.
+/// `DiscoveryError`. An unreachable discovery service is not an error: it is retried indefinitely.
 pub async fn join(prepared: &Prepared) -> Result<Option<Prepared>, DiscoveryError> {
     let config = &prepared.config;
     if config.discovery_endpoints.is_empty() {
@@ -94,16 +93,16 @@ fn client(config: &Config) -> Result<Client, UpstreamError> {
     };
     let tls = files != TlsSettings::default() || trust == Trust::Anybody || !config.discovery_insecure_transport;
     let endpoints: Vec<String> = config.discovery_endpoints.iter().cloned().collect();
-    let usual = Options::default();
-    let most = |bytes: i64, usual| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usual);
+    let defaults = Options::default();
+    let limit_or = |bytes: i64, defaults| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(defaults);
     let options = Options {
-        max_send_message_bytes: most(config.discovery_max_request_bytes, usual.max_send_message_bytes),
-        max_receive_message_bytes: most(config.discovery_max_recv_bytes, usual.max_receive_message_bytes),
+        max_send_message_bytes: limit_or(config.discovery_max_request_bytes, defaults.max_send_message_bytes),
+        max_receive_message_bytes: limit_or(config.discovery_max_recv_bytes, defaults.max_receive_message_bytes),
         dial_timeout: config.discovery_dial_timeout.to_std(),
         request_timeout: Some(config.discovery_request_timeout.to_std()),
         keepalive_interval: Some(config.discovery_keepalive_time.to_std()).filter(|time| !time.is_zero()),
         keepalive_timeout: config.discovery_keepalive_timeout.to_std(),
-        ..usual
+        ..defaults
     };
     let client = upstream::client(&endpoints, tls.then_some((files, trust)), options)?;
     client.set_token(Some(config.discovery_auth_token.as_str()).filter(|token| !token.is_empty()));
@@ -116,7 +115,7 @@ struct Discovery {
     own_key: String,
 }
 
-/// Those who have registered, the first first.
+/// The registered members in order of registration, as of `revision`.
 struct Registered {
     members: Vec<KeyValue>,
     revision: i64,
@@ -125,27 +124,27 @@ struct Registered {
 impl Discovery {
     async fn join(&self, config: &Config, own: &str) -> Result<String, DiscoveryError> {
         if !config.discovery_user.is_empty() {
-            self.insist("authenticate", || self.login(config)).await;
+            self.retry("authenticate", || self.login(config)).await;
         }
         let size = self
-            .insist("cluster status check", || self.size())
+            .retry("cluster status check", || self.size())
             .await
             .map_err(DiscoveryError::Join)?;
-        let registered = self.insist("cluster status check", || self.registered()).await;
-        self.check_place(&registered, size)?;
+        let registered = self.retry("cluster status check", || self.registered()).await;
+        self.check_not_full(&registered, size)?;
         let request = PutRequest {
             key: self.own_key.clone().into(),
             value: own.to_owned().into(),
             ..PutRequest::default()
         };
-        self.insist("register member itself", || self.client.put(&request)).await;
+        self.retry("register member itself", || self.client.put(&request)).await;
         log::info(
             "register member itself successfully",
             &[field("memberKey", &self.own_key), field("memberInfo", own)],
         );
         loop {
-            let registered = self.insist("cluster status check", || self.registered()).await;
-            self.check_place(&registered, size)?;
+            let registered = self.retry("cluster status check", || self.registered()).await;
+            self.check_not_full(&registered, size)?;
             let counts = [field("clusterSize", size), field("found-peers", registered.members.len())];
             if registered.members.len() >= size {
                 log::info("found all needed peers from discovery service", &counts);
@@ -156,29 +155,30 @@ impl Discovery {
                 return Ok(texts.join(","));
             }
             log::info("waiting for peers from discovery service", &counts);
-            self.insist("wait for peers", || self.change_after(registered.revision)).await;
+            self.retry("wait for peers", || self.wait_for_change(registered.revision)).await;
         }
     }
 
-    /// Does something until the service has answered.
-    async fn insist<T, F: Future<Output = Result<T, Status>>>(&self, step: &str, work: impl Fn() -> F) -> T {
+    /// Retries `work` with exponential backoff until it succeeds.
+    async fn retry<T, F: Future<Output = Result<T, Status>>>(&self, step: &str, work: impl Fn() -> F) -> T {
         let mut failures = 0;
         loop {
             let error = match work().await {
                 Ok(done) => return done,
                 Err(error) => error,
             };
-            failures = MOST_DOUBLINGS.min(failures + 1);
-            let pause = Duration::from_secs(1 << failures);
-            let fields: [Field<'_>; 3] = [field("reason", step), field("backoff", pause), error_field(&error.message)];
+            failures = MAX_BACKOFF_EXPONENT.min(failures + 1);
+            let backoff = Duration::from_secs(1 << failures);
+            let fields: [Field<'_>; 3] =
+                [field("reason", step), field("backoff", backoff), error_field(&error.message)];
             log::warn("retry connecting to discovery service", &fields);
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(backoff).await;
         }
     }
 
     async fn login(&self, config: &Config) -> Result<(), Status> {
         match self.client.login(&config.discovery_user, &config.discovery_password).await {
-            // Nobody asks for it there.
+            // The discovery service does not require authentication.
             Err(status) if status == Error::AuthNotEnabled.into() => Ok(()),
             other => other,
         }
@@ -197,23 +197,23 @@ impl Discovery {
         Ok(number.filter(|size| *size > 0).ok_or(BAD_SIZE))
     }
 
-    /// The range of the members' keys. What follows `members` in etcd's own prefix is always a slash.
-    fn members(&self) -> (Vec<u8>, Vec<u8>) {
+    /// The key range of the registrations: all keys with the prefix `members/`.
+    fn members_range(&self) -> (Vec<u8>, Vec<u8>) {
         let prefix = format!("{}/members", self.registry);
         (format!("{prefix}/").into(), format!("{prefix}0").into())
     }
 
     async fn registered(&self) -> Result<Registered, Status> {
-        let (key, range_end) = self.members();
+        let (key, range_end) = self.members_range();
         let request = RangeRequest {
             key: key.into(),
             range_end: range_end.into(),
             ..RangeRequest::default()
         };
-        let answer = self.client.range(&request).await?;
-        let (mut members, strange): (Vec<KeyValue>, Vec<KeyValue>) =
-            answer.kvs.into_iter().partition(|pair| pair.value.contains(&b'='));
-        for pair in strange {
+        let response = self.client.range(&request).await?;
+        let (mut members, invalid): (Vec<KeyValue>, Vec<KeyValue>) =
+            response.kvs.into_iter().partition(|pair| pair.value.contains(&b'='));
+        for pair in invalid {
             let texts = [&pair.key, &pair.value].map(|text| String::from_utf8_lossy(text).into_owned());
             let [key, value] = texts;
             log::warn(
@@ -224,12 +224,12 @@ impl Discovery {
         members.sort_by_key(|pair| pair.create_revision);
         Ok(Registered {
             members,
-            revision: answer.header.map_or(0, |header| header.revision),
+            revision: response.header.map_or(0, |header| header.revision),
         })
     }
 
-    /// Refuses to be one too many.
-    fn check_place(&self, registered: &Registered, size: usize) -> Result<(), DiscoveryError> {
+    /// Fails if the cluster is full and does not include this member.
+    fn check_not_full(&self, registered: &Registered, size: usize) -> Result<(), DiscoveryError> {
         let first = registered.members.iter().take(size);
         if registered.members.len() >= size && !first.into_iter().any(|member| member.key == self.own_key.as_bytes()) {
             return Err(DiscoveryError::Join(FULL));
@@ -237,9 +237,9 @@ impl Discovery {
         Ok(())
     }
 
-    /// Waits until somebody registers after this revision, over as many connections as it takes.
-    async fn change_after(&self, revision: i64) -> Result<(), Status> {
-        let (key, range_end) = self.members();
+    /// Waits for a change of the registrations after `revision`. The watch resumes after a reconnect.
+    async fn wait_for_change(&self, revision: i64) -> Result<(), Status> {
+        let (key, range_end) = self.members_range();
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -248,13 +248,13 @@ impl Discovery {
         };
         let mut watch = Watch::new(&self.client, create);
         loop {
-            let answer = watch.next().await?;
-            // What is compacted has happened.
-            if !answer.events.is_empty() || answer.compact_revision > 0 {
+            let response = watch.next().await?;
+            // A compaction may have hidden a change, so the caller must read the registrations again.
+            if !response.events.is_empty() || response.compact_revision > 0 {
                 return Ok(());
             }
-            if answer.canceled {
-                return Err(Status::new(Code::Unknown, answer.cancel_reason));
+            if response.canceled {
+                return Err(Status::new(Code::Unknown, response.cancel_reason));
             }
         }
     }

@@ -1,10 +1,11 @@
-//! The configuration of a server: flags, `ETCD_*` variables, the configuration file, their defaults and their checks.
+//! Server configuration: flags, `ETCD_*` variables, the configuration file, defaults and validation.
 //!
-//! `load` turns arguments and variables into a checked `Config`, `startup::prepare` looks at disk and certificates on
-//! top; both end in a refusal with etcd's own words otherwise. Nothing here runs once the server serves.
+//! `load` turns arguments and variables into a validated `Config`. `startup::prepare` then checks the data directory
+//! and the certificates. Both fail with etcd's messages. Nothing here runs after startup.
 
 mod auditing;
 mod cluster;
+mod deprecated;
 mod describe;
 pub mod discovery;
 pub mod feature_gates;
@@ -20,16 +21,17 @@ mod validate;
 mod variables;
 mod yaml;
 
+pub use crate::deprecated::root::*;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
 pub use listeners::Tls;
-pub use load::{Exit, arguments, complain, environment, from_flags, load, say};
+pub use load::{Exit, arguments, environment, from_flags, load, print_stderr, print_stdout};
 pub use retention::Retention;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
 pub use yaml::{FileError, parse as parse_file};
 
-/// A command line for the log and `/debug/vars`: a backup's URL may hold credentials.
+/// The command line for the log and `/debug/vars`, with the credentials in `--backup-to` redacted.
 pub fn shown_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let mut follows_flag = false;
     let show = |word: String| {

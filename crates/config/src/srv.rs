@@ -1,21 +1,20 @@
-//! `--discovery-srv`: the members a new cluster begins with, from a domain's SRV records.
+//! DNS discovery (`--discovery-srv`): builds the initial cluster from a domain's SRV records.
 //!
-//! Both kinds of records count, `_etcd-server-ssl._tcp` for members with TLS and `_etcd-server._tcp` for those without.
-//! The record that leads to this member's own peer URLs bears its name; nobody knows the names of the others yet, so
-//! they are numbered.
+//! Both `_etcd-server-ssl._tcp` (TLS) and `_etcd-server._tcp` (plaintext) are queried. A record that resolves to this
+//! member's peer URLs gets its name. The names of the others are not known yet, so they are numbered.
 
 use super::Config;
 use super::cluster::InitialCluster;
-use super::describe::texts;
+use super::describe::url_strings;
 use client::srv::{self, Record, Resolver};
 use compat::url::Url;
 use std::net::SocketAddr;
 use telemetry::log::{self, error_field, field};
 
-/// Asks for the cluster's members.
+/// Looks up the initial cluster.
 ///
 /// # Errors
-/// Why there are none, in etcd's words.
+/// etcd's message, if there are no usable records or none is this member's.
 pub(super) fn initial_cluster(config: &Config, resolver: &Resolver) -> Result<InitialCluster, String> {
     let mut others = 0;
     let secure = members(config, resolver, true, &mut others);
@@ -43,7 +42,7 @@ pub(super) fn initial_cluster(config: &Config, resolver: &Resolver) -> Result<In
     Ok(cluster)
 }
 
-/// `NAME=URL` for each record of one kind.
+/// Returns `NAME=URL` for each record of one service. `others` numbers the other members across both services.
 fn members(config: &Config, resolver: &Resolver, tls: bool, others: &mut usize) -> Result<Vec<String>, String> {
     let (scheme, service) = (
         if tls { "https" } else { "http" },
@@ -55,7 +54,7 @@ fn members(config: &Config, resolver: &Resolver, tls: bool, others: &mut usize) 
         field("service-name", &service),
         field("server-name", &config.name),
         field("discovery-srv", &config.discovery_srv),
-        field("advertise-peer-urls", texts(&config.initial_advertise_peer_urls)),
+        field("advertise-peer-urls", url_strings(&config.initial_advertise_peer_urls)),
         field("found-cluster", found.clone().unwrap_or_default()),
     ];
     if let Err(error) = &found {
@@ -77,15 +76,15 @@ fn find(
     for url in &config.initial_advertise_peer_urls {
         own.push((url, addresses(&url.host)?));
     }
-    let refuse = |error: String| format!("error querying DNS SRV records for _{service} {error}");
+    let query_error = |error: String| format!("error querying DNS SRV records for _{service} {error}");
     let records = resolver
         .look_up(service, &config.discovery_srv)
-        .map_err(|error| refuse(error.to_string()))?;
+        .map_err(|error| query_error(error.to_string()))?;
     let (mut found, mut failure) = (Vec::new(), String::new());
     for record in records {
-        let (host, reached) = match lead(&record) {
+        let (host, resolved) = match resolve_target(&record) {
             Ok(found) => found,
-            // A member whose host is not known yet is left out, as etcd does: the others go on without it.
+            // As in etcd, a member whose host does not resolve yet is skipped, and the others start without it.
             Err(error) => {
                 log::warn(
                     "failed to resolve the host of an SRV record",
@@ -95,7 +94,7 @@ fn find(
                 continue;
             }
         };
-        let own = own.iter().find(|(_, own)| own.iter().any(|address| reached.contains(address)));
+        let own = own.iter().find(|(_, own)| own.iter().any(|address| resolved.contains(address)));
         match own {
             Some((url, _)) if url.scheme != scheme => {
                 failure = format!(
@@ -110,20 +109,20 @@ fn find(
             }
         }
     }
-    if found.is_empty() { Err(refuse(failure)) } else { Ok(found) }
+    if found.is_empty() { Err(query_error(failure)) } else { Ok(found) }
 }
 
-/// A record's `HOST:PORT` and where it leads. etcd leaves out the dot at the name's end, and then the resolver tries
-/// other domains first. Where that leads elsewhere, the dot stays, so that every member that looks for this one later
-/// finds it.
-fn lead(record: &Record) -> Result<(String, Vec<SocketAddr>), String> {
-    let (whole, short) = (
+/// Returns a record's `HOST:PORT` and its addresses. etcd strips the trailing dot, which makes the resolver try its
+/// search domains first. If that yields other addresses, the dot is kept, so that members which dial this URL later
+/// reach the right host.
+fn resolve_target(record: &Record) -> Result<(String, Vec<SocketAddr>), String> {
+    let (absolute, relative) = (
         format!("{}:{}", record.host(), record.port),
         format!("{}:{}", record.target, record.port),
     );
-    let reached = addresses(&whole)?;
-    let misled = addresses(&short).is_ok_and(|other| !other.iter().any(|address| reached.contains(address)));
-    Ok((if misled { whole } else { short }, reached))
+    let resolved = addresses(&absolute)?;
+    let is_shadowed = addresses(&relative).is_ok_and(|other| !other.iter().any(|address| resolved.contains(address)));
+    Ok((if is_shadowed { absolute } else { relative }, resolved))
 }
 
 fn addresses(host: &str) -> Result<Vec<SocketAddr>, String> {

@@ -1,8 +1,7 @@
-//! The checks between reading the settings and listening: data directory, certificates, initial cluster, and what this
-//! version can't do yet.
+//! The checks between loading the settings and listening: data directory, certificates and initial cluster.
 //!
-//! Makes nothing but the certificates of `--auto-tls` and `--peer-auto-tls`. Their order and words are those of etcd's
-//! own start, since the first failure is what a user sees.
+//! The only files created are the certificates of `--auto-tls` and `--peer-auto-tls`. The order of the checks and their
+//! messages are etcd's, because the operator sees only the first failure.
 
 use super::cluster::{self, InitialCluster};
 use super::listeners::{self, Tls};
@@ -14,34 +13,33 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use telemetry::log::{self, Level, error_field, field};
 
-/// Everything the server needs to begin.
+/// The checked configuration from which a member starts.
 #[derive(Clone)]
 pub struct Prepared {
-    /// The settings, with the defaults that depend on others filled in.
+    /// The settings, with derived defaults filled in.
     pub config: Config,
-    /// There is a log already: the initial cluster is history.
+    /// Whether a WAL exists, in which case the bootstrap flags are ignored.
     pub member_initialized: bool,
-    /// The members a new cluster begins with; empty when there is a log already.
+    /// The members at bootstrap. Empty if a WAL exists.
     pub initial_cluster: InitialCluster,
-    /// How TLS is spoken.
     pub tls: Tls,
     /// How much history automatic compaction keeps.
     pub retention: Retention,
 }
 
-/// Why a start is refused.
+/// A startup failure, classified by the message under which etcd logs it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Under etcd's heading "discovery failed", which it uses for all that goes wrong before it serves.
+    /// "discovery failed", which etcd logs for any failure before it serves.
     #[error("{0}")]
     Start(String),
-    /// Under "listener failed": what etcd finds out only when it serves.
+    /// "listener failed", for failures that etcd detects only when it serves.
     #[error("{0}")]
     Listener(String),
 }
 
 impl Refusal {
-    /// Says it in the log, as etcd would.
+    /// Logs the failure as etcd does, and returns the exit status.
     pub fn report(&self) -> Exit {
         StartupError::from(self.clone()).report()
     }
@@ -90,11 +88,11 @@ impl StartupError {
 
 const START_HEADING: &str = "discovery failed";
 
-pub(super) fn start<T>(error: impl ToString) -> Result<T, StartupError> {
+pub(super) fn start_error<T>(error: impl ToString) -> Result<T, StartupError> {
     Err(Refusal::Start(error.to_string()).into())
 }
 
-/// Fills in what depends on the machine, looks at the data directory and checks the rest.
+/// Fills in derived defaults, then checks the data directory, the certificates and the initial cluster.
 ///
 /// # Errors
 /// `Exit` after the reason was logged.
@@ -107,7 +105,7 @@ pub fn prepare(config: Config) -> Result<Prepared, Exit> {
 /// # Errors
 /// The first check that fails, which is not logged.
 pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
-    fill_in(&mut config);
+    apply_derived_defaults(&mut config);
     let directory = config.data_dir_path();
     let kind = identify(&directory)?;
     if kind == "empty" {
@@ -122,21 +120,20 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
         );
     }
     listeners::check(&config).and_then(|mut tls| {
-        let member_initialized = has_log(&config.wal_dir_path());
+        let member_initialized = has_wal(&config.wal_dir_path());
         let initial_cluster = if member_initialized {
             InitialCluster::default()
         } else {
             initial_cluster(&config)?
         };
         if !config.discovery_srv.is_empty() && initial_cluster.is_secure() && config.peer_trusted_ca_file.is_empty() {
-            // Whoever can answer for the domain's names may not pass for its members: their certificates are for
-            // the domain.
+            // Verify peer certificates against the domain, so that forged DNS responses cannot introduce a member.
             tls.dialling.0.server_name.clone_from(&config.discovery_srv);
         }
         let retention = Retention::parse(&config.auto_compaction_mode, &config.auto_compaction_retention)
             .map_err(|error| Refusal::Start(format!("error parsing CompactionRetention: {error}")))?;
         if config.max_learners < 0 {
-            return start("membership: too many learner members in cluster");
+            return start_error("membership: too many learner members in cluster");
         }
         Ok(Prepared {
             member_initialized,
@@ -148,9 +145,9 @@ pub fn try_prepare(mut config: Config) -> Result<Prepared, StartupError> {
     })
 }
 
-/// The defaults that follow from other settings and from the machine.
-fn fill_in(config: &mut Config) {
-    let usual = Config::new();
+/// Fills in the defaults that depend on other settings or on the host.
+fn apply_derived_defaults(config: &mut Config) {
+    let defaults = Config::new();
     let host = default_host();
     let listens_everywhere =
         |urls: &[url::Url]| urls.first().and_then(url::Url::host_port).filter(|(host, _)| host == "0.0.0.0");
@@ -160,16 +157,16 @@ fn fill_in(config: &mut Config) {
             (
                 &config.listen_peer_urls,
                 &mut config.initial_advertise_peer_urls,
-                &usual.initial_advertise_peer_urls,
+                &defaults.initial_advertise_peer_urls,
             ),
             (
                 &config.listen_client_urls,
                 &mut config.advertise_client_urls,
-                &usual.advertise_client_urls,
+                &defaults.advertise_client_urls,
             ),
         ];
-        for (listening, advertised, usual) in advertised {
-            if let Some((_, port)) = listens_everywhere(listening).filter(|_| advertised == usual)
+        for (listening, advertised, defaults) in advertised {
+            if let Some((_, port)) = listens_everywhere(listening).filter(|_| advertised == defaults)
                 && let Ok(url) = url::parse(&format!("{}://{host}:{port}", listening[0].scheme))
             {
                 *advertised = vec![url];
@@ -177,7 +174,7 @@ fn fill_in(config: &mut Config) {
             }
         }
     }
-    if config.name != usual.name && config.initial_cluster == usual.initial_cluster {
+    if config.name != defaults.name && config.initial_cluster == defaults.initial_cluster {
         config.initial_cluster = compat::initial_cluster::pairs(&config.name, &config.initial_advertise_peer_urls);
     }
     if let Some(host) = host.filter(|_| used) {
@@ -210,11 +207,10 @@ fn use_fallback_dir(config: &mut Config) {
         }
     };
     resolve(&mut config.data_dir, |dir| dir.join("member").exists());
-    resolve(&mut config.wal_dir, has_log);
+    resolve(&mut config.wal_dir, has_wal);
 }
 
-/// The address this machine has on its default route. Connecting a datagram socket sends nothing; it only chooses the
-/// address.
+/// This host's address on its default route. Connecting a UDP socket sends nothing; it only selects the source address.
 fn default_host() -> Option<String> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;
@@ -222,21 +218,21 @@ fn default_host() -> Option<String> {
     (!address.is_unspecified() && !address.is_loopback()).then(|| address.to_string())
 }
 
-/// What the data directory holds: `member` or `empty`, in etcd's words.
+/// Classifies the data directory as `member` or `empty`, the values of etcd's `dir-type` log field.
 fn identify(directory: &Path) -> Result<&'static str, StartupError> {
-    let refuse = |heading, reason| StartupError {
+    let startup_error = |heading, reason| StartupError {
         heading,
         directory: Some(directory.to_owned()),
         reason,
     };
     let failed = |operation, error: &std::io::Error| {
-        refuse("failed to list data directory", errno::at_path(operation, directory, error))
+        startup_error("failed to list data directory", errno::at_path(operation, directory, error))
     };
     match std::fs::metadata(directory) {
         Ok(found) if !found.is_dir() => return Err(failed("readdirent", &std::io::ErrorKind::NotADirectory.into())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok("empty"),
         Err(error) => return Err(failed("open", &error)),
-        Ok(found) => warn_if_open(directory, found.permissions().mode()),
+        Ok(found) => warn_if_permissive(directory, found.permissions().mode()),
     }
     let (mut member, mut proxy) = (false, false);
     for entry in std::fs::read_dir(directory).map_err(|error| failed("open", &error))? {
@@ -254,11 +250,11 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
         }
     }
     match (member, proxy) {
-        (true, true) => Err(refuse(
+        (true, true) => Err(startup_error(
             "invalid datadir; both member and proxy directories exist",
             "ambiguous".to_owned(),
         )),
-        (false, true) => Err(refuse(
+        (false, true) => Err(startup_error(
             "v2 http proxy has already been deprecated in 3.6",
             "dir-type proxy".to_owned(),
         )),
@@ -267,8 +263,8 @@ fn identify(directory: &Path) -> Result<&'static str, StartupError> {
     }
 }
 
-/// A folder that the member makes itself is for its own user alone.
-fn warn_if_open(directory: &Path, mode: u32) {
+/// Warns if other users can access the directory. One that the member creates itself has mode 0700.
+fn warn_if_permissive(directory: &Path, mode: u32) {
     if mode & 0o077 != 0 {
         let text = format!(
             "{}: its permissions allow access by others (mode {:03o}, expected 700)",
@@ -279,8 +275,8 @@ fn warn_if_open(directory: &Path, mode: u32) {
     }
 }
 
-/// Whether there is a log: any segment file.
-fn has_log(directory: &Path) -> bool {
+/// Whether the directory contains a WAL segment.
+fn has_wal(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|entries| {
         entries
             .flatten()
@@ -291,7 +287,7 @@ fn has_log(directory: &Path) -> bool {
 fn initial_cluster(config: &Config) -> Result<InitialCluster, Refusal> {
     let parse = |text: &str| InitialCluster::parse(text).map_err(|error| error.to_string());
     let cluster = if !config.discovery_endpoints.is_empty() {
-        // The others are known once this member has told the discovery service of itself.
+        // The other members are known only after this one has registered with the discovery service.
         parse(&initial_cluster::pairs(&config.name, &config.initial_advertise_peer_urls))
     } else if !config.discovery_srv.is_empty() {
         srv::initial_cluster(config, &Resolver::system())

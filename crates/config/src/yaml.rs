@@ -1,8 +1,8 @@
-//! The configuration file.
+//! Reads the configuration file.
 //!
-//! YAML is turned into JSON and JSON into settings, because that is how etcd reads it and users know the corners of
-//! that path: keys of any case, durations as nanoseconds, of a key that stands twice the last counts. The messages are
-//! Go's. Unlike etcd, it says which keys nobody knows, and on which line it found what can't be used.
+//! etcd converts the YAML to JSON and unmarshals that. Existing files rely on the resulting quirks, so they are
+//! reproduced: keys are case-insensitive, durations are nanoseconds, and the last of duplicate keys wins. The messages
+//! are Go's. Unlike etcd, Quorate warns of unknown keys and logs the line of an invalid setting.
 
 mod values;
 
@@ -19,24 +19,24 @@ use telemetry::log::{self, field};
 
 use super::flags::{self, Bind, Flag, YamlForm};
 use super::{Config, feature_gates::GateError};
-use values::{boolean, kind, list, number, text, wrong};
+use values::{boolean, kind, list, number, text, type_error};
 
-/// A configuration file that can't be used; prints in Go's words.
+/// An invalid configuration file. Displays Go's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct FileError {
     reason: Box<Reason>,
-    /// The key that is at fault, if it is one.
+    /// The offending key, or empty.
     key: String,
     line: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum Reason {
-    /// It can't be read.
+    /// An I/O error.
     #[error("{0}")]
     Read(String),
-    /// It is not YAML.
+    /// Invalid YAML.
     #[error("error converting YAML to JSON: {0}")]
     Syntax(yaml::Error),
     /// A value of the wrong type.
@@ -50,12 +50,12 @@ enum Reason {
     },
     #[error("invalid {0}")]
     Section(&'static str),
-    /// A key that sets a part of etcd's own Go structures, past all that users know.
+    /// A key that names an internal field of etcd's Go configuration, and the documented alternative.
     #[error("{} is an internal field of etcd's Go configuration and cannot be set here: use {}", quote(.0), .1)]
     Field(String, &'static str),
     #[error(transparent)]
     Gates(#[from] GateError),
-    /// A refused URL, under the name that etcd prints.
+    /// An invalid URL, with the setting's name as etcd prints it.
     #[error("unexpected error setting up {0}: {1}")]
     Url(&'static str, UrlError),
 }
@@ -71,39 +71,39 @@ impl Reason {
 }
 
 impl FileError {
-    /// Whether it is about an URL: etcd tells those outside its log.
+    /// Whether this is an invalid URL, which etcd reports on stderr instead of in the log.
     pub fn is_url(&self) -> bool {
         matches!(*self.reason, Reason::Url(..))
     }
 
-    /// Says in the log where it is. Of an URL, which etcd tells without its log, only where people read it: on a
-    /// terminal or in the journal.
-    pub fn tell(&self, path: &str) {
-        let is_read = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
-        if let Some(line) = self.line.filter(|_| !self.is_url() || is_read()) {
-            tell(path, &self.key, line);
+    /// Logs the key and line of the error. etcd logs nothing for an invalid URL, so in that case the line is logged
+    /// only if stderr is a terminal or the journal, where a person reads it.
+    pub fn log_location(&self, path: &str) {
+        let has_human_reader = || std::io::stderr().is_terminal() || std::env::var_os("JOURNAL_STREAM").is_some();
+        if let Some(line) = self.line.filter(|_| !self.is_url() || has_human_reader()) {
+            log_invalid_setting(path, &self.key, line);
         }
     }
 }
 
-fn tell(path: &str, key: &str, line: usize) {
+fn log_invalid_setting(path: &str, key: &str, line: usize) {
     let fields = [field("path", path), field("line", line), field("key", key)];
     log::warn("invalid setting in the configuration file", &fields);
 }
 
-/// What a file says.
+/// The settings of a configuration file, with their locations.
 pub struct Contents {
     pub config: Config,
-    /// Each key that was found, the text it has if that is its value, and its line.
+    /// Each known key in the file, with its value if that is a string, and its line.
     found: Vec<(&'static str, String, usize)>,
-    /// Keys that nobody knows, and their lines.
+    /// Unknown keys and their lines.
     unknown: Vec<(String, usize)>,
-    /// Where a second document begins.
+    /// The line at which a second document starts.
     rest: Option<usize>,
 }
 
 impl Contents {
-    /// Says in the log what has no effect.
+    /// Warns of unknown keys and additional documents.
     pub fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
             let fields = [field("path", path), field("line", *line), field("key", key)];
@@ -115,26 +115,26 @@ impl Contents {
         }
     }
 
-    /// Says in the log where the settings are that were refused with these words: they name them, or quote them.
-    pub fn tell(&self, path: &str, refusal: &str) {
-        let words = refusal.replace(' ', "-");
+    /// Logs the location of each setting whose key or quoted value occurs in the validation error `message`.
+    pub fn log_locations(&self, path: &str, message: &str) {
+        let dashed = message.replace(' ', "-");
         for (key, text, line) in &self.found {
-            let named = key.contains('-') && words.contains(key);
-            if named || !text.is_empty() && refusal.contains(&quote(text)) {
-                tell(path, key, *line);
+            let named = key.contains('-') && dashed.contains(key);
+            if named || !text.is_empty() && message.contains(&quote(text)) {
+                log_invalid_setting(path, key, *line);
             }
         }
     }
 }
 
-/// Reads a file into settings; what it does not name has its default.
+/// Reads a configuration file. Settings that it omits have their defaults.
 ///
 /// # Errors
-/// `FileError` in Go's words.
+/// `FileError` with Go's message.
 pub(super) fn read(path: &str) -> Result<Contents, FileError> {
     let path = Path::new(path);
     let bytes = std::fs::read(path).map_err(|error| {
-        // A folder can be opened, but not read.
+        // In Go, opening a directory succeeds and reading it fails.
         let action = if error.kind() == std::io::ErrorKind::IsADirectory {
             "read"
         } else {
@@ -149,10 +149,10 @@ pub(super) fn read(path: &str) -> Result<Contents, FileError> {
     contents(&bytes)
 }
 
-/// The settings that a file's content gives.
+/// Parses the content of a configuration file.
 ///
 /// # Errors
-/// `FileError` in Go's words.
+/// `FileError` with Go's message.
 pub fn parse(bytes: &[u8]) -> Result<Config, FileError> {
     contents(bytes).map(|contents| contents.config)
 }
@@ -169,11 +169,11 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         unknown: Vec::new(),
         rest: document.rest,
     };
-    let usual_cluster = contents.config.initial_cluster.clone();
-    let mut late = Late::default();
+    let default_cluster = contents.config.initial_cluster.clone();
+    let mut deferred = Deferred::default();
     match document.root.value {
         Value::Null => {}
-        Value::Map(map) => contents.section(&mut late, "", map)?,
+        Value::Map(map) => contents.section(&mut deferred, "", map)?,
         other => {
             let reason = Reason::Type {
                 found: kind(&other).to_owned(),
@@ -184,9 +184,9 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         }
     }
     let config = &mut contents.config;
-    late.apply(config)?;
+    deferred.apply(config)?;
     if (!config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty())
-        && config.initial_cluster == usual_cluster
+        && config.initial_cluster == default_cluster
     {
         config.initial_cluster.clear();
     }
@@ -199,13 +199,13 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
     Ok(contents)
 }
 
-/// Texts that are only parsed once the whole file has the right types: gates first, then URLs, in etcd's order.
+/// Strings that are parsed only after all types have been checked: gates first, then URLs, in etcd's order.
 #[derive(Default)]
-struct Late {
+struct Deferred {
     texts: BTreeMap<&'static str, (String, usize)>,
 }
 
-impl Late {
+impl Deferred {
     const URLS: &'static [(&'static str, &'static str)] = &[
         ("listen-peer-urls", "listen-peer-urls"),
         ("listen-client-urls", "listen-client-urls"),
@@ -242,7 +242,7 @@ impl Late {
     }
 }
 
-/// The maps in the file, the Go structure that holds their keys, and its type as errors print it.
+/// The nested maps of the file: path, Go struct name, and Go type name as errors print them.
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("client-transport-security", "securityConfig", "embed.securityConfig"),
     ("peer-transport-security", "securityConfig", "embed.securityConfig"),
@@ -253,8 +253,8 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ("discovery-config.client.auth", "AuthConfig", "clientv3.AuthConfig"),
 ];
 
-/// Fields of etcd's Go program that its file reaches under their own names, and what users have for them. To pass over
-/// one of these could open a door that etcd keeps shut.
+/// Internal fields of etcd's configuration struct that a file can set by their Go names, each with the documented
+/// alternative. They are rejected, because ignoring one could drop a restriction that etcd enforces.
 const GO_FIELDS: &[(&str, &str)] = &[
     ("AdvertiseClientUrls", "advertise-client-urls"),
     ("AdvertisePeerUrls", "initial-advertise-peer-urls"),
@@ -271,37 +271,37 @@ const GO_FIELDS: &[(&str, &str)] = &[
 ];
 
 impl Contents {
-    /// Sets what one map of the file holds, in the order of its keys. `path` is the map's own place, with a dot at its
-    /// end.
-    fn section(&mut self, late: &mut Late, path: &str, map: BTreeMap<String, Node>) -> Result<(), FileError> {
+    /// Applies one map of the file, in key order. `path` is the map's own key with a trailing dot, or empty at the
+    /// root.
+    fn section(&mut self, deferred: &mut Deferred, path: &str, map: BTreeMap<String, Node>) -> Result<(), FileError> {
         for (key, node) in map {
-            let place = format!("{path}{key}");
+            let full_key = format!("{path}{key}");
             if node.value == Value::Null {
-                // etcd looks at this one again, by its exact name.
-                if place == "peer-transport-security" {
-                    return Err(Reason::Section("peer-transport-security").at(&place, node.line));
+                // etcd reads this section a second time, by its exact name, and rejects null.
+                if full_key == "peer-transport-security" {
+                    return Err(Reason::Section("peer-transport-security").at(&full_key, node.line));
                 }
                 continue;
             }
-            let same = |candidate: &str| candidate.eq_ignore_ascii_case(&place);
-            let go_field = GO_FIELDS.iter().find(|(name, _)| same(name) && place != "cors");
+            let same = |candidate: &str| candidate.eq_ignore_ascii_case(&full_key);
+            let go_field = GO_FIELDS.iter().find(|(name, _)| same(name) && full_key != "cors");
             if let Some((_, instead)) = go_field {
-                return Err(Reason::Field(key, instead).at(&place, node.line));
+                return Err(Reason::Field(key, instead).at(&full_key, node.line));
             } else if let Some(flag) = flags::in_file().find(|flag| flag.yaml_key().is_some_and(same)) {
-                self.setting(late, flag, node)?;
+                self.setting(deferred, flag, node)?;
             } else if let Some((section, _, type_name)) = SECTIONS.iter().find(|(section, ..)| same(section)) {
                 match node.value {
-                    Value::Map(map) => self.section(late, &format!("{section}."), map)?,
-                    _ => return Err(wrong(&node, section, type_name)),
+                    Value::Map(map) => self.section(deferred, &format!("{section}."), map)?,
+                    _ => return Err(type_error(&node, section, type_name)),
                 }
             } else {
-                self.unknown.push((place, node.line));
+                self.unknown.push((full_key, node.line));
             }
         }
         Ok(())
     }
 
-    fn setting(&mut self, late: &mut Late, flag: &'static Flag, node: Node) -> Result<(), FileError> {
+    fn setting(&mut self, deferred: &mut Deferred, flag: &'static Flag, node: Node) -> Result<(), FileError> {
         let name = flag.yaml_key().unwrap_or(flag.name);
         let shown = match &node.value {
             Value::Text(text) => text.clone(),
@@ -314,7 +314,7 @@ impl Contents {
             (_, YamlForm::Ignored) => drop(text(node, name, "config.V2DeprecationEnum")?),
             (Bind::Urls(_) | Bind::Origins(_) | Bind::Gates(_), _) | (_, YamlForm::Commas) => {
                 let line = node.line;
-                late.texts.insert(flag.name, (text(node, name, "string")?, line));
+                deferred.texts.insert(flag.name, (text(node, name, "string")?, line));
             }
             (Bind::Text(slot) | Bind::Choice(_, slot), _) => *slot(config) = text(node, name, "string")?,
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,

@@ -14,13 +14,13 @@ pub(crate) const QUOTA_BYTES: &str = "etcd_server_quota_backend_bytes";
 pub struct Scrape {
     /// Since the start of the examination.
     pub at_ms: u64,
-    /// By name with labels, as on the page.
+    /// By name with labels, as in the text format.
     pub series: BTreeMap<String, f64>,
 }
 
 impl Scrape {
-    /// `None` if the page is not a member's.
-    pub fn parse(page: &str, at_ms: u64) -> Option<Scrape> {
+    /// `None` if the text is not from a member's `/metrics`.
+    pub fn parse(text: &str, at_ms: u64) -> Option<Scrape> {
         let sample = |line: &str| {
             let (series, value) = line.trim_end().rsplit_once(' ')?;
             let value = value.parse().ok().filter(|value: &f64| value.is_finite())?;
@@ -31,7 +31,7 @@ impl Scrape {
         };
         let scrape = Scrape {
             at_ms,
-            series: page.lines().filter_map(sample).collect(),
+            series: text.lines().filter_map(sample).collect(),
         };
         scrape.label("etcd_server_id", "server_id").is_some().then_some(scrape)
     }

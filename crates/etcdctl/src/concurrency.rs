@@ -1,7 +1,8 @@
-//! Who is first: the way of Go's `concurrency` package, so that locks and elections of both exclude each other.
+//! Locks and elections by the protocol of clientv3's `concurrency` package, so that Go clients and this one exclude
+//! each other.
 //!
-//! Everybody puts a key of their own under the name, bound to a lease; the key that was created first has the lock or
-//! leads. The others wait for the one before them.
+//! Each candidate puts its own key under the name, attached to a lease. The key with the lowest create revision holds
+//! the lock or leads. Every other candidate waits for the deletion of its predecessor's key.
 
 use api::Status;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,16 +17,15 @@ use client::{Client, Watch};
 
 use crate::kv::prefix_end;
 
-/// One who has put their key.
+/// A participant in a lock or an election, whose key exists.
 pub struct Candidate {
     /// `name/`
     prefix: Bytes,
-    /// `name/` and the lease in hexadecimal.
+    /// `name/` followed by the lease ID in hexadecimal.
     pub key: Bytes,
-    /// At which the key was created.
-    revision: i64,
-    /// Of the answer to the putting.
-    pub answer_revision: i64,
+    create_revision: i64,
+    /// The revision in the response header of the transaction that put the key.
+    pub header_revision: i64,
 }
 
 fn prefix(name: &[u8]) -> Bytes {
@@ -37,11 +37,11 @@ fn operation(request: Request) -> RequestOp {
 }
 
 impl Candidate {
-    /// Puts the key, unless this lease has it there already.
+    /// Puts the candidate's key, unless it already exists for this lease.
     ///
     /// # Errors
-    /// The call's status.
-    pub async fn stand(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
+    /// The transaction failed.
+    pub async fn enqueue(client: &Client, name: &[u8], lease: i64, value: Bytes) -> Result<Candidate, Status> {
         let prefix = prefix(name);
         let key: Bytes = [&prefix, format!("{lease:x}").as_bytes()].concat().into();
         let get = Request::RequestRange(RangeRequest {
@@ -61,67 +61,67 @@ impl Candidate {
             target_union: Some(TargetUnion::CreateRevision(0)),
             ..Compare::default()
         };
-        let answer = client
+        let response = client
             .txn(&TxnRequest {
                 compare: vec![is_new],
                 success: vec![operation(put)],
                 failure: vec![operation(get)],
             })
             .await?;
-        let answer_revision = answer.header.map_or(0, |header| header.revision);
-        let found = answer.responses.into_iter().find_map(|op| match op.response {
+        let header_revision = response.header.map_or(0, |header| header.revision);
+        let found = response.responses.into_iter().find_map(|op| match op.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
         Ok(Candidate {
             prefix,
             key,
-            revision: found.map_or(answer_revision, |kv| kv.create_revision),
-            answer_revision,
+            create_revision: found.map_or(header_revision, |kv| kv.create_revision),
+            header_revision,
         })
     }
 
-    /// Waits until all keys that were created before are gone.
+    /// Waits until all keys with a lower create revision are deleted.
     ///
     /// # Errors
-    /// The status of a call that failed.
+    /// A request failed.
     pub async fn wait_for_turn(&self, client: &Client) -> Result<(), Status> {
         loop {
-            let answer = client
+            let response = client
                 .range(&RangeRequest {
                     key: self.prefix.clone(),
                     range_end: prefix_end(&self.prefix),
                     limit: 1,
                     sort_order: SortOrder::Descend.into(),
                     sort_target: SortTarget::Create.into(),
-                    max_create_revision: self.revision - 1,
+                    max_create_revision: self.create_revision - 1,
                     ..RangeRequest::default()
                 })
                 .await?;
-            let Some(before) = answer.kvs.into_iter().next() else {
+            let Some(predecessor) = response.kvs.into_iter().next() else {
                 return Ok(());
             };
-            let revision = answer.header.map_or(0, |header| header.revision);
-            wait_for_delete(client, before.key, revision + 1).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            wait_for_delete(client, predecessor.key, revision + 1).await?;
         }
     }
 
-    /// Waits until the own key is deleted.
+    /// Waits until this candidate's key is deleted.
     ///
     /// # Errors
-    /// The status of a call that failed.
-    pub async fn deleted(&self, client: &Client) -> Result<(), Status> {
+    /// A request failed.
+    pub async fn wait_until_deleted(&self, client: &Client) -> Result<(), Status> {
         loop {
-            let answer = client.range(&self.own_key()).await?;
-            if answer.kvs.is_empty() {
+            let response = client.range(&self.key_request()).await?;
+            if response.kvs.is_empty() {
                 return Ok(());
             }
-            let revision = answer.header.map_or(0, |header| header.revision);
+            let revision = response.header.map_or(0, |header| header.revision);
             wait_for_delete(client, self.key.clone(), revision + 1).await?;
         }
     }
 
-    pub fn own_key(&self) -> RangeRequest {
+    pub fn key_request(&self) -> RangeRequest {
         RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
@@ -141,20 +141,20 @@ async fn wait_for_delete(client: &Client, key: Bytes, start_revision: i64) -> Re
     };
     let mut watch = Watch::new(client, request);
     loop {
-        let answer = watch.next().await?;
-        let deleted = answer.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
-        // A watch that the server ended tells nothing: the caller looks again.
-        if deleted || answer.canceled {
+        let response = watch.next().await?;
+        let deleted = response.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
+        // A cancelled watch may have missed the deletion, so the caller reads again.
+        if deleted || response.canceled {
             return Ok(());
         }
     }
 }
 
-/// Sees who leads, each after the other.
+/// Follows the successive leaders of an election.
 pub struct Observer {
     client: Client,
     prefix: Bytes,
-    /// The leader's key, watched for a new value or its end.
+    /// A watch of the leader's key, for a new proposal or its deletion.
     leader: Option<Watch>,
 }
 
@@ -167,20 +167,20 @@ impl Observer {
         }
     }
 
-    /// The next leader's key and proposal, or the same one's next proposal.
+    /// Waits for a new leader, or a new proposal of the current one, and returns its key-value pair.
     ///
     /// # Errors
-    /// The status of a call that failed.
+    /// A request failed.
     pub async fn next(&mut self) -> Result<KeyValue, Status> {
         loop {
             let Some(watch) = &mut self.leader else {
                 return self.find_leader().await;
             };
-            let answer = watch.next().await?;
-            let deleted = answer.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
-            if deleted || answer.canceled {
+            let response = watch.next().await?;
+            let deleted = response.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
+            if deleted || response.canceled {
                 self.leader = None;
-            } else if let Some(kv) = answer.events.into_iter().next_back().and_then(|event| event.kv) {
+            } else if let Some(kv) = response.events.into_iter().next_back().and_then(|event| event.kv) {
                 return Ok(kv);
             }
         }
@@ -196,9 +196,9 @@ impl Observer {
             ..RangeRequest::default()
         };
         loop {
-            let answer = self.client.range(&first).await?;
-            let revision = answer.header.map_or(0, |header| header.revision);
-            if let Some(kv) = answer.kvs.into_iter().next() {
+            let response = self.client.range(&first).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            if let Some(kv) = response.kvs.into_iter().next() {
                 self.leader = Some(Watch::new(
                     &self.client,
                     WatchCreateRequest {
@@ -209,8 +209,8 @@ impl Observer {
                 ));
                 return Ok(kv);
             }
-            // Nobody stands: the first who does leads.
-            let mut anybody = Watch::new(
+            // There is no candidate. Wait for the first, which becomes the leader.
+            let mut candidates = Watch::new(
                 &self.client,
                 WatchCreateRequest {
                     key: self.prefix.clone(),
@@ -219,7 +219,7 @@ impl Observer {
                     ..WatchCreateRequest::default()
                 },
             );
-            anybody.next().await?;
+            candidates.next().await?;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to endpoints, with Go's words for what fails: `endpoint health` and the log lines show them.
+//! Connects to endpoints. Errors use Go's texts, because `endpoint health` and the log lines print them.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use tokio::time::timeout;
 
 use crate::print;
 
-/// What an endpoint's text means. One that can't be dialled says so when it is.
+/// Parses an endpoint. An invalid one becomes `Target::Unusable`, and fails when it is dialled.
 pub fn endpoint(text: &str, use_tls: bool) -> Endpoint {
     let text = text.trim();
     if let Some(socket) = Endpoint::socket_file(text) {
         return socket;
     }
     let (is_tls, address) = Endpoint::of_url(text).unwrap_or((use_tls, text));
-    let target = tcp(address);
+    let target = tcp_target(address);
     Endpoint { target, is_tls }
 }
 
-/// `host:port`; the host of `:port` is this one.
-fn tcp(address: &str) -> Target {
-    let unusable = |why: String| Target::Unusable(format!("dial tcp: {why}"));
+/// Parses `host:port`. An empty host means localhost.
+fn tcp_target(address: &str) -> Target {
+    let unusable = |reason: String| Target::Unusable(format!("dial tcp: {reason}"));
     if address.is_empty() {
         return unusable("missing address".to_owned());
     }
@@ -47,18 +47,18 @@ fn tcp(address: &str) -> Target {
     }
 }
 
-/// Commands without a time limit wait for an endpoint as long as it takes; after this long they say so to whoever sits
-/// before the terminal.
-const SILENCE: Duration = Duration::from_secs(3);
+/// Commands without a timeout wait for an endpoint indefinitely. After this long they warn once, if stderr is a
+/// terminal.
+const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
-/// Dials, with TLS where the endpoint wants it.
+/// Opens connections, with TLS if the endpoint uses it.
 #[derive(Clone)]
 pub struct Dialler {
     timeout: Duration,
-    /// Nothing when no endpoint wants it.
+    /// `None` if no endpoint uses TLS.
     tls: Option<TlsConnector>,
-    begun: Instant,
-    said: Arc<AtomicBool>,
+    started: Instant,
+    has_warned: Arc<AtomicBool>,
 }
 
 impl Dialler {
@@ -66,14 +66,14 @@ impl Dialler {
         Dialler {
             timeout,
             tls,
-            begun: Instant::now(),
-            said: Arc::default(),
+            started: Instant::now(),
+            has_warned: Arc::default(),
         }
     }
 
-    /// For commands that report unreachable endpoints themselves.
+    /// Disables the warning, for commands that report unreachable endpoints themselves.
     pub fn quiet(self) -> Dialler {
-        self.said.store(true, Ordering::Relaxed);
+        self.has_warned.store(true, Ordering::Relaxed);
         self
     }
 
@@ -83,9 +83,12 @@ impl Dialler {
         tls.server_expiry(endpoint, client::open(&endpoint.target).await.ok()?).await.ok()?
     }
 
-    fn say_that_it_takes_long(&self, endpoint: &Endpoint, why: &str) {
-        if self.begun.elapsed() > SILENCE && io::stderr().is_terminal() && !self.said.swap(true, Ordering::Relaxed) {
-            print::complain(&format!("{endpoint} can't be reached ({why}); still trying\n"));
+    fn warn_unreachable(&self, endpoint: &Endpoint, reason: &str) {
+        if self.started.elapsed() > UNREACHABLE_WARNING_DELAY
+            && io::stderr().is_terminal()
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            print::to_stderr(&format!("{endpoint} can't be reached ({reason}); still trying\n"));
         }
     }
 }
@@ -94,12 +97,12 @@ impl Connector for Dialler {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
         let (endpoint, this) = (endpoint.clone(), self.clone());
         Box::pin(async move {
-            let (tls, patience) = (this.tls.clone(), this.timeout);
-            let failed = |what: &str, why: String| {
-                this.say_that_it_takes_long(&endpoint, &why);
-                io::Error::other(format!("connection error: desc = \"transport: {what}: {why}\""))
+            let (tls, dial_timeout) = (this.tls.clone(), this.timeout);
+            let failed = |stage: &str, reason: String| {
+                this.warn_unreachable(&endpoint, &reason);
+                io::Error::other(format!("connection error: desc = \"transport: {stage}: {reason}\""))
             };
-            let io = match timeout(patience, client::open(&endpoint.target)).await {
+            let io = match timeout(dial_timeout, client::open(&endpoint.target)).await {
                 Ok(Ok(io)) => io,
                 Ok(Err(error)) => return Err(failed("Error while dialing", dial_text(&endpoint.target, &error))),
                 Err(_) => {
@@ -112,7 +115,7 @@ impl Connector for Dialler {
             let Some(tls) = tls.filter(|_| endpoint.is_tls) else {
                 return Ok(io);
             };
-            match timeout(patience, tls.shake_hands(&endpoint, io)).await {
+            match timeout(dial_timeout, tls.start_tls(&endpoint, io)).await {
                 Ok(Ok(io)) => Ok(io),
                 Ok(Err(error)) => Err(failed("authentication handshake failed", handshake_text(&error))),
                 Err(_) => Err(failed("authentication handshake failed", "context deadline exceeded".to_owned())),
@@ -123,13 +126,13 @@ impl Connector for Dialler {
 
 fn dial_text(target: &Target, error: &io::Error) -> String {
     match target {
-        Target::Unusable(why) => why.clone(),
+        Target::Unusable(reason) => reason.clone(),
         Target::Unix(path) => format!("dial unix {}: connect: {}", path.display(), errno::reason(error)),
         // Names both the proxy's failure and the direct one.
         Target::Tcp { .. } if error.kind() == io::ErrorKind::HostUnreachable && error.raw_os_error().is_none() => {
             error.to_string()
         }
-        // The system's resolver has no error number.
+        // Errors of the system resolver have no errno.
         Target::Tcp { host, .. } if error.raw_os_error().is_none() => format!("dial tcp: lookup {host}: no such host"),
         Target::Tcp { host, port } => format!("dial tcp {host}:{port}: connect: {}", errno::reason(error)),
     }
@@ -147,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_as_go_dials_them() {
+    fn endpoints_parse_as_in_go() {
         for (text, want) in [
             ("127.0.0.1:2379", Ok("http://127.0.0.1:2379")),
             ("https://etcd-1:2379", Ok("https://etcd-1:2379")),
@@ -165,7 +168,7 @@ mod tests {
         ] {
             let endpoint = endpoint(text, false);
             let got = match &endpoint.target {
-                Target::Unusable(why) => Err(why.clone()),
+                Target::Unusable(reason) => Err(reason.clone()),
                 _ => Ok(endpoint.to_string()),
             };
             assert_eq!(got.as_deref().map_err(String::as_str), want, "{text}");

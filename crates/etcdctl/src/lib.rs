@@ -1,11 +1,10 @@
-//! The command line client `etcdctl`: commands, flags, exit statuses and texts of etcd 3.7.4.
+//! The command-line client `etcdctl`, with the commands, flags, exit statuses and messages of etcd 3.7.4.
 //!
-//! Scripts and handbooks call it, so what it prints is a contract. Speaks to a cluster through `client` alone; never
-//! opens a data directory by itself.
+//! Scripts and runbooks depend on its output, so that is a contract. It reaches a cluster only through `client`, and
+//! leaves data directories to `etcdutl`.
 //!
-//! Code map: `commands` (the tree of commands as data), `settings` (flags and `ETCDCTL_*`, and the client that they
-//! make), `dial` (connections, with Go's words for what fails), `print` (each answer in each format), and a module a
-//! family of commands.
+//! Code map: `commands` (the command tree as data), `settings` (global flags, `ETCDCTL_*` and client construction),
+//! `dial` (connections, with Go's error texts), `print` (output formats), and one module per family of commands.
 
 mod auth;
 mod backup;
@@ -19,6 +18,7 @@ mod dial;
 mod endpoint;
 mod exit;
 mod import;
+mod input;
 mod kv;
 mod lease;
 mod lines;
@@ -37,8 +37,8 @@ mod terminal;
 mod txn;
 mod utility;
 mod watch;
-mod words;
 
+mod deprecated;
 #[cfg(test)]
 mod tests;
 
@@ -47,19 +47,19 @@ use std::future::Future;
 use std::io::Write as _;
 use std::pin::Pin;
 
-use compat::cobra::{Call, Said, Values};
+use compat::cobra::{Call, Printout, Values};
 
 pub use commands::ROOT;
 pub use exit::Exit;
 
-/// What a command does; an error is its last words and its exit status.
+/// A command's implementation. An error holds its message and exit status.
 pub type Run = fn(Context) -> Pin<Box<dyn Future<Output = Result<(), Exit>>>>;
 
-/// What a command was given.
+/// A command's arguments and flags.
 #[derive(Clone, Debug)]
 pub struct Context {
     pub(crate) arguments: Vec<OsString>,
-    /// How many of them stood before `--`, if there was one.
+    /// How many arguments came before `--`, if there was one.
     pub(crate) before_dashes: Option<usize>,
     pub(crate) flags: Values,
 }
@@ -74,19 +74,19 @@ impl From<Call<Run>> for Context {
     }
 }
 
-/// Runs the process's own arguments and ends it.
+/// Runs the process's command line, then exits.
 pub fn main() -> ! {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let status = match ROOT.call(&arguments) {
         Ok(call) => run(call),
-        Err(Said { stdout, stderr, failed }) => {
+        Err(Printout { stdout, stderr, failed }) => {
             print::out(stdout.as_bytes());
-            print::complain(&stderr);
+            print::to_stderr(&stderr);
             i32::from(failed)
         }
     };
     let _ = std::io::stdout().flush();
-    // Not by returning: a thread that waits for the terminal would be waited for.
+    // Exit explicitly, so that a thread that is blocked on the terminal cannot delay it.
     std::process::exit(status)
 }
 
@@ -94,7 +94,7 @@ fn run(call: Call<Run>) -> i32 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            print::complain(&format!("Error: {error}\n"));
+            print::to_stderr(&format!("Error: {error}\n"));
             return exit::ERROR;
         }
     };
@@ -102,7 +102,7 @@ fn run(call: Call<Run>) -> i32 {
         Ok(()) => 0,
         Err(exit) => {
             if !exit.message.is_empty() {
-                print::complain(&format!("Error: {}\n", exit.message));
+                print::to_stderr(&format!("Error: {}\n", exit.message));
             }
             exit.status
         }

@@ -1,11 +1,10 @@
-//! Log lines on stderr, as Go's client library writes them: scripts that keep stderr know them.
+//! Log lines on stderr, in the zap JSON format of clientv3, which scripts that capture stderr expect.
 
 use std::time::SystemTime;
 
-use client::{Ends, FailedTry};
+use client::{ConnectionInfo, FailedAttempt};
 use compat::zap::{self, Entry, Field, Level, field};
 
-/// Writes a line.
 pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
     let entry = Entry {
         level,
@@ -19,22 +18,22 @@ pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field
     };
     let mut text = String::new();
     zap::json_line(&entry, &mut text);
-    crate::print::complain(&text);
+    crate::print::to_stderr(&text);
 }
 
-/// Says that a try of a call failed: the first alone, since the others would say the same.
-pub fn failed_try(logger: &str, endpoint: &str, failed: &FailedTry<'_>) {
+/// Logs a failed attempt of a call. Only the first is logged, because the retries would repeat it.
+pub fn log_failed_attempt(logger: &str, endpoint: &str, failed: &FailedAttempt<'_>) {
     if failed.attempt > 0 {
         return;
     }
     let peer = match failed.ends {
         None => "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}".to_owned(),
-        Some(Ends { local, remote, is_tls }) => {
+        Some(ConnectionInfo { local, remote, is_tls }) => {
             let auth = if *is_tls { "tls" } else { "insecure" };
             format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}")
         }
     };
-    // Go prints the address of the client in its memory, which tells nobody anything.
+    // Go prints the client's memory address where this has 0x0.
     let fields = [
         field("target", format!("etcd-endpoints://0x0/{endpoint}")),
         field("peer", peer),

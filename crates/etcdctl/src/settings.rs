@@ -1,4 +1,4 @@
-//! The global flags and their `ETCDCTL_*` variables, and the client that they make.
+//! The global flags, their `ETCDCTL_*` variables, and the construction of clients from them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,17 +12,17 @@ use compat::zap::{Level, field};
 use compat::{errno, table};
 
 use crate::dial::Dialler;
-use crate::exit::{CONNECTION, ERROR, Exit, say};
+use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{Format, Printer};
 use crate::{Context, dial, lines, print, terminal};
 
 const PREFIX: &str = "ETCDCTL_";
-/// What `watch` knows beside the flags: the key and the end of a range.
+/// The variables that `watch` reads besides those of the flags: its key and its range end.
 pub const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// Largest request unless `--max-request-bytes` says otherwise.
+/// The default of `--max-request-bytes`.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
-/// All that is needed to make clients.
+/// The global settings, from which clients are created.
 #[derive(Clone)]
 pub struct Settings {
     pub endpoints: Vec<String>,
@@ -40,35 +40,35 @@ pub struct Settings {
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     pub files: Files,
-    /// Endpoints without a scheme are reached without TLS unless something else asks for it.
+    /// `--insecure-transport`: endpoints without a scheme use no TLS, unless another TLS setting is given.
     pub insecure: bool,
-    /// The name that certificates must be for; empty for the endpoint's host.
+    /// The name that server certificates must match; empty means the endpoint's host.
     pub server_name: String,
-    /// What the files say. They are read once: a pipe has nothing more to tell.
+    /// The parsed files. They are read only once, because they may be pipes.
     pub config: Arc<OnceLock<ClientConfig>>,
 }
 
-/// Who asks.
+/// The client's credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Login {
     #[default]
-    Nobody,
+    Anonymous,
     Password(String, String),
-    /// A token that came from elsewhere.
+    /// `--auth-jwt-token`.
     Token(String),
 }
 
-/// A client with what its command needs beside it.
+/// A logged-in client and its settings.
 pub struct Session {
-    /// Its calls may take any time; [`Session::quick`] gives one whose calls may not.
+    /// Has no request timeout. [`Session::timed_client`] adds one.
     pub client: Client,
     pub settings: Settings,
 }
 
 impl Session {
-    /// A client whose calls end with the command's time-out.
-    pub fn quick(&self) -> Client {
-        self.client.within(Some(self.settings.command_timeout))
+    /// A client with `--command-timeout` as its request timeout.
+    pub fn timed_client(&self) -> Client {
+        self.client.with_timeout(Some(self.settings.command_timeout))
     }
 
     pub fn printer(&self) -> &Printer {
@@ -80,31 +80,31 @@ impl Context {
     /// Reads the global flags and connects.
     ///
     /// # Errors
-    /// Whatever is wrong with the flags, the variables, the files or the login.
+    /// A flag, a variable or a TLS file is invalid, or the login failed.
     pub async fn connect(&mut self) -> Result<Session, Exit> {
         Settings::read(self, &[])?.connect().await
     }
 
-    /// The client for an answer that goes through all data: that takes longer than the few seconds that are enough for
-    /// all else, so only who names a time-out gets one.
-    pub fn patient(&self, client: Client) -> Client {
+    /// Removes the client's request timeout unless `--command-timeout` was given. For requests that scan the whole
+    /// database, which can take longer than the default.
+    pub fn without_default_timeout(&self, client: Client) -> Client {
         if self.flags.given("command-timeout") {
             client
         } else {
-            client.unhurried()
+            client.without_timeout()
         }
     }
 }
 
 impl Settings {
-    /// Reads the global flags, with the variables that stand for those that are not given. `variables` are further ones
-    /// that the command knows.
+    /// Reads the global flags, and the `ETCDCTL_*` variables of those that are not given. `variables` are additional
+    /// ones that the command accepts.
     ///
     /// # Errors
-    /// In the order in which etcdctl looks.
+    /// A setting is invalid. They are checked in the same order as in etcd's etcdctl.
     pub fn read(context: &mut Context, variables: &[&str]) -> Result<Settings, Exit> {
         let flags = &mut context.flags;
-        environment(flags, variables)?;
+        apply_environment(flags, variables)?;
         if flags.flag("debug") {
             print_settings(flags, variables);
         }
@@ -150,17 +150,19 @@ impl Settings {
         })
     }
 
-    /// A client of all endpoints, logged in.
+    /// Creates a client for all endpoints, and logs in.
     ///
     /// # Errors
     /// As `client` and `log_in`.
     pub async fn connect(self) -> Result<Session, Exit> {
         let client = self.client(&self.endpoints, "etcd-client")?;
-        self.log_in(&client).await.map_err(|error| Exit::new(CONNECTION, say(&error)))?;
+        self.log_in(&client)
+            .await
+            .map_err(|error| Exit::new(CONNECTION, error_text(&error)))?;
         Ok(Session { client, settings: self })
     }
 
-    /// Whether endpoints without a scheme are reached by TLS: if any flag speaks of it.
+    /// Whether endpoints without a scheme use TLS. Any TLS setting turns it on.
     fn uses_tls(&self) -> bool {
         let Security {
             files,
@@ -175,10 +177,10 @@ impl Settings {
         dial::endpoint(text, self.uses_tls())
     }
 
-    /// What dials, for gRPC (`h2`) or for pages (`http/1.1`).
+    /// A connector with the ALPN `protocol`: `h2` for gRPC, or `http/1.1` for the HTTP endpoints.
     ///
     /// # Errors
-    /// Files that can't be used.
+    /// The TLS files or the server name are invalid.
     pub fn dialler(&self, protocol: &str, is_tls: bool) -> Result<Dialler, Exit> {
         let Security {
             files,
@@ -201,7 +203,7 @@ impl Settings {
                     None => {
                         let read = files
                             .config_with(crate::crypto::provider())
-                            .map_err(|error| Exit::arguments(file_text(&error)))?;
+                            .map_err(|error| Exit::arguments(file_error_text(&error)))?;
                         config.get_or_init(|| read).clone()
                     }
                 };
@@ -209,7 +211,7 @@ impl Settings {
                     "" => None,
                     name => Some(client::tls::name(name).map_err(Exit::arguments)?),
                 };
-                Some(TlsConnector::speaking(protocol, config, name))
+                Some(TlsConnector::with_alpn(protocol, config, name))
             }
         };
         let timeout = if self.dial_timeout.is_zero() {
@@ -220,10 +222,10 @@ impl Settings {
         Ok(Dialler::new(timeout, tls))
     }
 
-    /// A client of some endpoints, that has not yet connected. `logger` is the name on its log lines.
+    /// Creates a client for these endpoints, without connecting. `logger` is the name in its log lines.
     ///
     /// # Errors
-    /// Endpoints or files that can't be used.
+    /// An endpoint or a TLS file is invalid.
     pub fn client(&self, endpoints: &[String], logger: &'static str) -> Result<Client, Exit> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| self.endpoint(text)).collect();
         let dialler = self.dialler("h2", parsed.iter().any(|endpoint| endpoint.is_tls))?;
@@ -231,30 +233,30 @@ impl Settings {
         let target = endpoints[0].split_once("://").map_or(&*endpoints[0], |(_, rest)| rest).to_owned();
         let options = Options {
             endpoints: parsed,
-            // The connector keeps time by itself and says what took so long.
+            // The connector applies the dial timeout itself, so that its error names the step that timed out.
             dial_timeout: Duration::MAX,
             wait_for_connection: true,
             max_send_message_bytes: self.max_request_bytes,
             max_receive_message_bytes: self.max_receive_bytes,
             keepalive_interval: Some(self.keepalive.0),
             keepalive_timeout: self.keepalive.1,
-            observer: Some(Observer(Arc::new(move |failed| lines::failed_try(logger, &target, failed)))),
+            observer: Some(Observer(Arc::new(move |failed| lines::log_failed_attempt(logger, &target, failed)))),
             ..Options::default()
         };
         Ok(Client::with_connector(options, dialler))
     }
 
-    /// Logs in, if the flags say who asks. A cluster without authentication lets everybody in.
+    /// Logs in if there are credentials. It is not an error if the cluster has authentication disabled.
     ///
     /// # Errors
-    /// The status with which the server refused.
+    /// The Authenticate call failed.
     pub async fn log_in(&self, client: &Client) -> Result<(), Status> {
         match &self.login {
-            Login::Nobody => {}
+            Login::Anonymous => {}
             Login::Token(token) => client.set_token(Some(token)),
             Login::Password(name, password) => {
                 let timeout = Some(self.dial_timeout).filter(|timeout| !timeout.is_zero());
-                match client.within(timeout).login(name, password).await {
+                match client.with_timeout(timeout).login(name, password).await {
                     Err(error) if error.is(Error::AuthNotEnabled) => {}
                     other => return other,
                 }
@@ -264,34 +266,34 @@ impl Settings {
     }
 }
 
-/// Who `--user` and `--password` name. Without a password nobody is logged in, and the server says what it thinks of
-/// that.
+/// The credentials of `--user` and `--password`; prompts for a missing password. With an empty name or password the
+/// client stays anonymous, and the server decides whether to accept it.
 ///
 /// # Errors
-/// When the password can't be asked for.
-pub fn login(user: &str, password: &str, question: &str) -> Result<Login, Exit> {
+/// The password cannot be read.
+pub fn login(user: &str, password: &str, prompt: &str) -> Result<Login, Exit> {
     let (name, password) = match (user, password) {
-        ("", _) => return Ok(Login::Nobody),
+        ("", _) => return Ok(Login::Anonymous),
         (user, "") => match user.split_once(':') {
             Some((name, password)) => (name.to_owned(), password.to_owned()),
-            None => (user.to_owned(), terminal::ask_password(question)?),
+            None => (user.to_owned(), terminal::prompt_password(prompt)?),
         },
         (user, password) => (user.to_owned(), password.to_owned()),
     };
     Ok(match name.is_empty() || password.is_empty() {
-        true => Login::Nobody,
+        true => Login::Anonymous,
         false => Login::Password(name, password),
     })
 }
 
-pub fn file_text(error: &FileError) -> String {
+pub fn file_error_text(error: &FileError) -> String {
     match error {
         FileError::Open(path, error) => errno::at_path("open", path.as_ref(), error),
         FileError::Content(text) => text.clone(),
     }
 }
 
-/// Endpoints that not even a URL can be made of.
+/// Rejects an empty list, and endpoints with an invalid URL escape, with Go's messages.
 fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
     if endpoints.is_empty() {
         return Err(Exit::new(CONNECTION, "etcdclient: no available endpoints"));
@@ -313,9 +315,9 @@ fn check_endpoints(endpoints: &[String]) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Sets flags from variables. One that is also given as a flag is a contradiction; one that means nothing is worth a
+/// Sets flags from `ETCDCTL_*` variables. A variable whose flag is also given is an error; an unknown one logs a
 /// warning.
-pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
+pub fn apply_environment(flags: &mut Values, extra_variables: &[&str]) -> Result<(), Exit> {
     let inherited: Vec<(&'static str, Kind, String)> = flags
         .inherited()
         .iter()
@@ -340,16 +342,15 @@ pub fn environment(flags: &mut Values, further: &[&str]) -> Result<(), Exit> {
                 lines::log(Level::Fatal, "", line!(), text, &fields);
                 return Err(Exit::silent(ERROR));
             }
-            // Endpoints that can't be read are not those of the default: another cluster may be there.
+            // An invalid endpoint list must not fall back to the default, where another cluster may be listening.
             Some((flag, Kind::List, _)) if !value.is_empty() => {
-                let refused = |why| Exit::arguments(format!("invalid value {} for {name}: {why}", quote(value)));
+                let refused = |reason| Exit::arguments(format!("invalid value {} for {name}: {reason}", quote(value)));
                 flags.preset(flag, value).map_err(refused)?;
             }
-            // As in etcdctl, an empty variable sets nothing, and one that is no value of the flag's type is passed
-            // over.
+            // As in etcd's etcdctl, a variable that is empty or invalid for the flag's type is ignored.
             Some((flag, ..)) if !value.is_empty() => drop(flags.preset(flag, value)),
             Some(_) => {}
-            None if further.contains(&name.as_str()) || name == table::STYLE_VARIABLE => {}
+            None if extra_variables.contains(&name.as_str()) || name == table::STYLE_VARIABLE => {}
             None => {
                 let fields = [field("environment-variable", format!("{name}={value}"))];
                 lines::log(Level::Warn, "", line!(), "unrecognized environment variable", &fields);
@@ -363,19 +364,19 @@ fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// What `--debug` shows.
-fn print_settings(flags: &Values, further: &[&str]) {
+/// Prints the effective settings for `--debug`.
+fn print_settings(flags: &Values, extra_variables: &[&str]) {
     let mut lines: Vec<String> = flags
         .inherited()
         .iter()
         .map(|(flag, value)| format!("{}={value}\n", variable(flag.name)))
-        .chain(further.iter().map(|variable| format!("{variable}=\n")))
+        .chain(extra_variables.iter().map(|variable| format!("{variable}=\n")))
         .collect();
     lines.sort();
-    print::complain(&lines.concat());
+    print::to_stderr(&lines.concat());
 }
 
-/// The endpoints, by DNS if a domain is given, and the name that their certificates must then be for.
+/// The endpoints, from DNS SRV records if `--discovery-srv` is given, and the name that their certificates must match.
 fn endpoints(flags: &Values) -> Result<(Vec<String>, String), Exit> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
@@ -393,7 +394,7 @@ fn endpoints(flags: &Values) -> Result<(Vec<String>, String), Exit> {
     urls.retain(|url| {
         let secure = !url.starts_with("http://");
         if !secure {
-            print::complain(&format!("ignoring discovered insecure endpoint {}\n", quote(url)));
+            print::to_stderr(&format!("ignoring discovered insecure endpoint {}\n", quote(url)));
         }
         secure
     });

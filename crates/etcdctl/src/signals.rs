@@ -1,14 +1,15 @@
-//! Signals that a command does not simply die of, since something is to be put in order first.
+//! Signals that a command handles itself, because it must clean up before it exits.
 
 use std::task::Poll;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// What people and supervisors send to end a command.
-pub const INTERRUPTIONS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate()];
+/// The signals with which users and supervisors stop a command.
+pub const INTERRUPT_SIGNALS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate()];
 
-/// The same, and a terminal that closes.
-pub const ENDINGS: &[SignalKind] = &[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+/// Those, and SIGHUP from a closing terminal.
+pub const TERMINATION_SIGNALS: &[SignalKind] =
+    &[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
 
 /// Waits for one of these signals.
 pub async fn any_of(kinds: &[SignalKind]) -> SignalKind {

@@ -1,4 +1,4 @@
-//! `txn`: compares and operations, a line each, from stdin.
+//! The command `txn`, which reads comparisons and operations from stdin, one per line.
 
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request;
@@ -7,10 +7,10 @@ use compat::cobra::Command;
 use compat::strconv::{parse_int, quote_bytes};
 
 use crate::exit::{Exit, INPUT};
-use crate::words::{self, Compared, Lines};
+use crate::input::{self, Comparison, Lines};
 use crate::{Context, Run, commands, kv, print};
 
-/// What the lines of operations may begin with.
+/// The commands that an operation can use.
 static OPERATIONS: Command<Run> = Command {
     commands: &[commands::PUT, commands::GET, commands::DEL],
     ..Command::new("", "")
@@ -24,50 +24,50 @@ async fn txn(mut context: Context) -> Result<(), Exit> {
     }
     let interactive = context.flags.flag("interactive");
     let session = context.connect().await?;
-    let ask = |question: &str| {
+    let prompt = |heading: &str| {
         if interactive {
-            print::out(format!("{question}\n").as_bytes());
+            print::out(format!("{heading}\n").as_bytes());
         }
     };
     let mut lines = Lines::default();
-    ask("compares:");
+    prompt("compares:");
     let compare = read_lines(&mut lines, "compares", parse_compare)?;
-    ask("success requests (get, put, del):");
+    prompt("success requests (get, put, del):");
     let success = read_lines(&mut lines, "success requests", parse_operation)?;
-    ask("failure requests (get, put, del):");
+    prompt("failure requests (get, put, del):");
     let failure = read_lines(&mut lines, "failure requests", parse_operation)?;
-    // How long a person types is no reason to give up, nor is the time that the answer takes: etcdctl sets no limit
-    // here.
-    let answer = session.client.txn(&TxnRequest { compare, success, failure }).await?;
-    session.printer().txn(&answer)
+    // As in etcd's etcdctl, the command timeout applies neither to the input nor to this request.
+    let response = session.client.txn(&TxnRequest { compare, success, failure }).await?;
+    session.printer().txn(&response)
 }
 
-/// Lines up to an empty one. `what` they are is said when that is missing: half a transaction is not carried out.
-fn read_lines<T>(lines: &mut Lines, what: &str, parse: impl Fn(&[u8]) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
+/// Reads one section, up to an empty line. Input that ends earlier is an error, so that a truncated transaction never
+/// runs.
+fn read_lines<T>(lines: &mut Lines, section: &str, parse: impl Fn(&[u8]) -> Result<T, Exit>) -> Result<Vec<T>, Exit> {
     let mut all = Vec::new();
     while let Some(line) = lines.next().map_err(|error| Exit::new(INPUT, error.to_string()))? {
-        match words::trim(&line) {
+        match input::trim(&line) {
             b"" => return Ok(all),
             line => all.push(parse(line)?),
         }
     }
-    // Who gave nothing at all knows it.
-    let why = match lines.were_given() {
-        true => format!("EOF: an empty line must follow the {what}"),
+    // Empty input needs no hint.
+    let detail = match lines.had_input() {
+        true => format!("EOF: an empty line must follow the {section}"),
         false => "EOF".to_owned(),
     };
-    Err(Exit::new(INPUT, why))
+    Err(Exit::new(INPUT, detail))
 }
 
 fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
-    let words = words::split(line)?;
+    let words = input::split(line)?;
     let line = String::from_utf8_lossy(line);
     if words.len() < 2 {
         return Err(Exit::new(INPUT, format!("invalid txn compare request: {line}")));
     }
-    let call = OPERATIONS.call(&words).map_err(|said| {
-        let usage = said.stderr.find("Usage:").filter(|_| !said.stderr.contains("unknown command"));
-        print::complain(usage.map_or("", |at| &said.stderr[at..]));
+    let call = OPERATIONS.call(&words).map_err(|output| {
+        let usage = output.stderr.find("Usage:").filter(|_| !output.stderr.contains("unknown command"));
+        print::to_stderr(usage.map_or("", |at| &output.stderr[at..]));
         Exit::new(INPUT, format!("invalid txn request: {line}"))
     })?;
     let path = call.path.clone();
@@ -80,15 +80,15 @@ fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// `mod("key") > "0"`
+/// Parses a comparison such as `mod("key") > "0"`.
 fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
     let line = String::from_utf8_lossy(bytes);
-    let malformed = |why: String| Exit::new(INPUT, format!("malformed comparison: {line}{why}"));
+    let malformed = |detail: String| Exit::new(INPUT, format!("malformed comparison: {line}{detail}"));
     let Some(parenthesis) = bytes.iter().position(|byte| *byte == b'(') else {
         return Err(malformed(String::new()));
     };
     let target = String::from_utf8_lossy(&bytes[..parenthesis]);
-    let Compared { key, operator, value } = words::compared(&bytes[parenthesis + 1..]);
+    let Comparison { key, operator, value } = input::parse_comparison(&bytes[parenthesis + 1..]);
     let operator = String::from_utf8_lossy(&operator);
     let Some(value) = value else {
         return Err(malformed(format!("; got {target}({}) {operator} \"\"", quote_bytes(&key))));
@@ -106,7 +106,7 @@ fn parse_compare(bytes: &[u8]) -> Result<Compare, Exit> {
     let invalid = || format!("invalid txn compare request: {line}");
     let text = String::from_utf8_lossy(&value);
     let number = || parse_int(&text, 10, 64).map_err(|_| Exit::new(INPUT, invalid()));
-    // etcdctl knows no lease that it could compare with, and dies of each.
+    // etcd's etcdctl panics on every lease comparison. Only an invalid lease ID fails here, with the same exit status.
     let lease = || result().and_then(|_| parse_int(&text, 16, 64).map_err(|_| Exit::crash("bad value", invalid())));
     let (target, union) = match &*target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compares() {
+    fn parses_comparisons() {
         let compare = parse_compare(br#"mod("k") > "5""#).unwrap();
         assert_eq!(
             (compare.key.as_ref(), compare.result),

@@ -1,4 +1,4 @@
-//! Opening files, and in plain words why they don't open.
+//! Opens database files, and explains why one cannot be opened.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -12,22 +12,22 @@ use world::{DynDisk, OpenMode};
 
 use crate::Failure;
 
-/// Go's word for a file that holds no database.
+/// bbolt's error for a file that is not a database.
 const INVALID: &str = "invalid database";
-/// A file shorter than this has no two metas, whatever it once held.
-const TWO_PAGES: u64 = 8192;
+/// A shorter file cannot hold both meta pages.
+const META_PAGES_BYTES: u64 = 8192;
 
 /// The database of a data directory.
 pub fn database_of(data_dir: &Path) -> PathBuf {
     data_dir.join("member/snap/db")
 }
 
-/// The user to whom a file or folder belongs, if it is there.
+/// The UID that owns a file or directory, if it exists.
 pub fn owner(path: &Path) -> Option<u32> {
     std::fs::metadata(path).map(|found| found.uid()).ok()
 }
 
-/// How long a file is, in bytes; in etcd's words if it is not there.
+/// A file's size in bytes. A missing file fails with etcd's message.
 pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     let found = disk.open(path, OpenMode::Read).and_then(|file| file.len());
     found.map_err(|error| {
@@ -36,47 +36,47 @@ pub fn stat(disk: &DynDisk, path: &Path) -> Result<u64, Failure> {
     })
 }
 
-/// Opens a database that is only looked at: a member's, or a snapshot with its hash at the end.
+/// Opens a database read-only: a member's, or a snapshot with its trailing hash.
 pub fn open_to_read(disk: &DynDisk, path: &Path) -> Result<Db, Failure> {
     if stat(disk, path)? == 0 {
-        // A backup job that found no room leaves such. Go tries to make a new database of it, and says "bad file
-        // descriptor".
+        // A backup job on a full disk leaves an empty file. Go tries to initialize a database in it, and reports "bad
+        // file descriptor".
         return Err(Failure::new(format!("{} is empty: it holds no snapshot", path.display())));
     }
     let options = Options {
         read_only: true,
         ..Options::default()
     };
-    Db::open(disk, path, options).map_err(|error| refused(&error, path))
+    Db::open(disk, path, options).map_err(|error| open_failure(&error, path))
 }
 
-/// Refuses a database that a member holds.
-pub fn check_free(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
+/// Fails if a member holds the database's lock.
+pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
     let options = Options {
         read_only: true,
         ..Options::default()
     };
     match Db::open(disk, path, options) {
-        Err(error @ OpenError::Locked) => Err(refused(&error, path)),
+        Err(error @ OpenError::Locked) => Err(open_failure(&error, path)),
         _ => Ok(()),
     }
 }
 
 /// Waits while a member holds the database, as one that is shutting down does. A zero timeout waits forever, as in
 /// bbolt. The command's own open reports a lock that remains.
-pub fn wait_until_free(disk: &DynDisk, path: &Path, timeout: Duration, waiting: impl FnOnce()) {
+pub fn wait_until_unlocked(disk: &DynDisk, path: &Path, timeout: Duration, on_wait: impl FnOnce()) {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    let (started, mut waiting) = (Instant::now(), Some(waiting));
-    while check_free(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
-        if let Some(report) = waiting.take() {
+    let (started, mut on_wait) = (Instant::now(), Some(on_wait));
+    while check_unlocked(disk, path).is_err() && (timeout.is_zero() || started.elapsed() < timeout) {
+        if let Some(report) = on_wait.take() {
             report();
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Why a database does not open.
-pub fn refused(error: &OpenError, path: &Path) -> Failure {
+/// Converts an error from opening a database to etcd's message, with advice.
+pub fn open_failure(error: &OpenError, path: &Path) -> Failure {
     let file = path.display();
     match error {
         OpenError::Locked => in_use(path),
@@ -86,7 +86,7 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
         OpenError::VersionMismatch { found, .. } => Failure::new("version mismatch")
             .advise(format!("{file} has database format version {found}; only version 2 is supported")),
         OpenError::Checksum { .. } => Failure::new("checksum error").advise(format!("{file} has a corrupt meta page")),
-        OpenError::TooSmall { size, needed, .. } if *needed <= TWO_PAGES => {
+        OpenError::TooSmall { size, needed, .. } if *needed <= META_PAGES_BYTES => {
             Failure::new(format!("file size too small {size}")).advise(format!("{file} is truncated"))
         }
         // Go's tools die of SIGBUS here.
@@ -101,10 +101,10 @@ pub fn refused(error: &OpenError, path: &Path) -> Failure {
     }
 }
 
-/// The same of the database behind `backend`.
-pub fn refused_backend(error: &BackendError, path: &Path) -> Failure {
+/// As [`open_failure`], for an error of `Backend::open`.
+pub fn backend_open_failure(error: &BackendError, path: &Path) -> Failure {
     match error {
-        BackendError::Open(error) => refused(error, path),
+        BackendError::Open(error) => open_failure(error, path),
         error => Failure::new(format!("{}: {error}", path.display())),
     }
 }
@@ -120,13 +120,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_lock_or_with_the_timeout() {
-        let folder = tempfile::tempdir().unwrap();
-        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), folder.path().join("db"));
+    fn waits_until_unlocked_or_timed_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, path): (DynDisk, _) = (std::sync::Arc::new(world::os::OsDisk::default()), dir.path().join("db"));
         let member = backend::Backend::open(&disk, &path, backend::Options::default()).unwrap();
-        wait_until_free(&disk, &path, Duration::from_millis(1), || {});
-        assert!(check_free(&disk, &path).is_err());
-        wait_until_free(&disk, &path, Duration::ZERO, || drop(std::thread::spawn(|| drop(member))));
-        assert!(check_free(&disk, &path).is_ok());
+        wait_until_unlocked(&disk, &path, Duration::from_millis(1), || {});
+        assert!(check_unlocked(&disk, &path).is_err());
+        wait_until_unlocked(&disk, &path, Duration::ZERO, || drop(std::thread::spawn(|| drop(member))));
+        assert!(check_unlocked(&disk, &path).is_ok());
     }
 }

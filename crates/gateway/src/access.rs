@@ -1,34 +1,34 @@
-//! Who may ask: the origins of `--cors` and the hosts of `--host-whitelist`.
+//! The allowlists of origins (`--cors`) and hosts (`--host-whitelist`).
 
 use std::collections::BTreeSet;
 
-/// `--cors` and `--host-whitelist`. An empty list, or one with `*`, lets everybody in.
+/// `--cors` and `--host-whitelist`. A list that is empty or contains `*` allows everything.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     pub origins: BTreeSet<String>,
     pub hosts: BTreeSet<String>,
 }
 
-fn listed(list: &BTreeSet<String>, name: &str) -> bool {
+fn allows(list: &BTreeSet<String>, name: &str) -> bool {
     list.is_empty() || list.contains("*") || list.contains(name)
 }
 
 impl Access {
     /// The value of `Access-Control-Allow-Origin` for a request, if it gets one.
     pub fn allowed_origin(&self, origin: Option<&str>) -> Option<String> {
-        if listed(&self.origins, "*") {
+        if allows(&self.origins, "*") {
             return Some("*".to_owned());
         }
         origin.filter(|o| self.origins.contains(*o)).map(str::to_owned)
     }
 
-    /// Whether a plain-HTTP request for this host (as in the `Host` header, port included) is let in.
+    /// Whether a plaintext request for `host` is allowed. `host` is the `Host` header, which may include a port.
     pub fn host_allowed(&self, host: &str) -> bool {
-        listed(&self.hosts, host_name(host))
+        allows(&self.hosts, host_name(host))
     }
 }
 
-/// The host without its port; the whole text when it is no host:port pair.
+/// Strips the port. Returns `host` unchanged if it is not a `host:port` pair.
 pub(crate) fn host_name(host: &str) -> &str {
     let Some((name, port)) = host.rsplit_once(':') else {
         return host;
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_lose_their_port() {
+    fn host_name_strips_the_port() {
         for (host, name) in [
             ("a.example", "a.example"),
             ("a.example:1", "a.example"),
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_with_a_star_lets_in_all() {
+    fn wildcard_allows_everything() {
         let set = |list: &[&str]| list.iter().map(|o| (*o).to_owned()).collect();
         let access = Access {
             origins: set(&["a"]),

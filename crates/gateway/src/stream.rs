@@ -1,4 +1,4 @@
-//! Streaming calls of the gateway: JSON values of the body become messages, messages become lines of the answer.
+//! Streaming gateway calls: each JSON value in the request body becomes a message, and each response message one line.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,45 +10,52 @@ use http::Response;
 use http::header::{self, HeaderValue};
 use tokio::sync::{mpsc, oneshot};
 
-use super::body::{self, Chunks};
-use super::gateway::{self, Cut, http_status};
-use super::{Body, BoxFuture, Call, Http, long};
+use super::body::{self, ChunkSender};
+use super::gateway::{self, Cancellation, http_status};
+use super::{Body, BoxFuture, Call, Http, large_response};
 
-/// Messages that wait between the gateway and a handler, each way: what a client that does not read costs.
-const QUEUE: usize = 1;
+/// Messages buffered between the gateway and a handler in each direction. Bounds the cost of a client that does not
+/// read.
+const QUEUE_CAPACITY: usize = 1;
 
-/// What the client sends.
+/// The request side of a call.
 pub(super) enum Input {
-    /// JSON values, as long as the body goes on.
+    /// Client streaming: JSON values until the body ends.
     Many(Body),
     /// One message, already read.
     One(Bytes),
 }
 
-/// Answers once there is something to answer with: the first message, or the end of the call.
-pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Input, cut: Cut) -> Response<Body> {
-    let (to_handler, requests) = mpsc::channel(QUEUE);
-    let (answers, from_handler) = mpsc::channel(QUEUE);
-    let (broken, fault) = oneshot::channel();
-    let mut running = Running {
-        call: Some(http.rpc.stream(call, requests, answers)),
-        answers: from_handler,
-        ended: None,
-        fault: Some(fault),
-        cut,
+/// Starts the call, and returns the response headers at its first message or its end, which determines the status.
+pub(super) async fn run(
+    http: &Arc<Http>,
+    call: Call,
+    types: Method,
+    input: Input,
+    cancellation: Cancellation,
+) -> Response<Body> {
+    let (to_handler, requests) = mpsc::channel(QUEUE_CAPACITY);
+    let (responses, from_handler) = mpsc::channel(QUEUE_CAPACITY);
+    let (error_sender, request_error) = oneshot::channel();
+    let mut active = ActiveCall {
+        call: Some(http.rpc.stream(call, requests, responses)),
+        responses: from_handler,
+        result: None,
+        request_error: Some(request_error),
+        cancellation,
     };
     match input {
         Input::Many(body) => {
             let limit = http.options.max_message_bytes;
-            tokio::spawn(feed(body, types, limit, to_handler, broken));
+            tokio::spawn(read_requests(body, types, limit, to_handler, error_sender));
         }
         Input::One(message) => {
-            // The queue is empty: there is room. With the sender gone, the handler sees the end of the client's side.
+            // The queue is empty, so this fits. Dropping the sender ends the handler's request stream.
             let _ = to_handler.try_send(message);
-            drop((to_handler, broken));
+            drop((to_handler, error_sender));
         }
     }
-    let first = running.next().await;
+    let first = active.next().await;
     let (lines, body) = body::channel(1);
     let mut response = Response::new(body);
     let line = match first {
@@ -61,15 +68,15 @@ pub(super) async fn run(http: &Arc<Http>, call: Call, types: Method, input: Inpu
             Line::Last(error_line(&status))
         }
         Event::Message(message) => {
-            gateway::succeed(&mut response);
+            gateway::set_success_headers(&mut response);
             line(types, &message)
         }
     };
-    tokio::spawn(forward(running, types, line, lines));
+    tokio::spawn(forward(active, types, line, lines));
     response
 }
 
-/// A line, and whether the answer ends with it.
+/// A line of the response, and whether more can follow.
 enum Line {
     More(Vec<u8>),
     Last(Vec<u8>),
@@ -94,8 +101,8 @@ fn line(types: Method, message: &[u8]) -> Line {
     }
 }
 
-/// Sends line after line. Ends with the call, or when the client is gone; then the call is dropped, which cancels it.
-async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks) {
+/// Sends response lines until the call ends or the client disconnects. A disconnect drops the call, which cancels it.
+async fn forward(mut active: ActiveCall, types: Method, first: Line, lines: ChunkSender) {
     let mut next = first;
     loop {
         let (text, last) = match next {
@@ -103,15 +110,15 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
             Line::Last(text) => (text, true),
         };
         let sent = tokio::select! {
-            sent = long::send(text, &lines) => sent,
-            // The handler knows what to do while a client does not read.
-            never = running.go_on() => match never {},
+            sent = large_response::send(text, &lines) => sent,
+            // Keep polling the handler, which has its own policy for a client that does not read.
+            never = active.drive() => match never {},
         };
         if !sent || last {
             return;
         }
         let event = tokio::select! {
-            event = running.next() => event,
+            event = active.next() => event,
             () = lines.closed() => return,
         };
         next = match event {
@@ -122,22 +129,28 @@ async fn forward(mut running: Running, types: Method, first: Line, lines: Chunks
     }
 }
 
-/// Reads JSON values and hands them on. A value that can't be read ends the client's side of the call without a word:
-/// so it is in Go. One that is too large ends the call.
-async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Bytes>, broken: oneshot::Sender<Status>) {
-    let mut values = gateway::values(limit);
+/// Decodes the body's JSON values and sends them to the handler. As in Go, an invalid value silently ends the request
+/// stream. An oversized value fails the call.
+async fn read_requests(
+    mut body: Body,
+    types: Method,
+    limit: usize,
+    to_handler: mpsc::Sender<Bytes>,
+    error_sender: oneshot::Sender<Status>,
+) {
+    let mut values = gateway::json_scanner(limit);
     let mut ended = false;
     loop {
         match values.next() {
-            Ok(Next::Value(value)) => match gateway::message(value, types.request, limit) {
+            Ok(Next::Value(value)) => match gateway::decode_message(value, types.request, limit) {
                 Ok(message) => {
-                    if to.send(message).await.is_err() {
+                    if to_handler.send(message).await.is_err() {
                         return;
                     }
                 }
                 Err(status) => {
                     if status.code == api::Code::ResourceExhausted {
-                        let _ = broken.send(status);
+                        let _ = error_sender.send(status);
                     }
                     return;
                 }
@@ -145,7 +158,7 @@ async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Byte
             Ok(Next::NeedMore) if !ended => {
                 let chunk = tokio::select! {
                     chunk = body.chunk() => chunk,
-                    () = to.closed() => return,
+                    () = to_handler.closed() => return,
                 };
                 match chunk {
                     Some(Ok(chunk)) => values.push(&chunk),
@@ -159,7 +172,7 @@ async fn feed(mut body: Body, types: Method, limit: usize, to: mpsc::Sender<Byte
             Err(error) => {
                 let status = gateway::scan_status(&error, limit);
                 if status.code == api::Code::ResourceExhausted {
-                    let _ = broken.send(status);
+                    let _ = error_sender.send(status);
                 }
                 return;
             }
@@ -172,58 +185,58 @@ enum Event {
     End(Result<(), Status>),
 }
 
-/// A call and what comes out of it.
-struct Running {
+/// A streaming call in flight.
+struct ActiveCall {
     call: Option<BoxFuture<Result<(), Status>>>,
-    answers: mpsc::Receiver<Bytes>,
-    ended: Option<Result<(), Status>>,
-    fault: Option<oneshot::Receiver<Status>>,
-    cut: Cut,
+    responses: mpsc::Receiver<Bytes>,
+    result: Option<Result<(), Status>>,
+    request_error: Option<oneshot::Receiver<Status>>,
+    cancellation: Cancellation,
 }
 
-impl Running {
-    /// Lets the handler work without taking anything from it.
-    async fn go_on(&mut self) -> Infallible {
+impl ActiveCall {
+    /// Polls the handler without consuming its messages.
+    async fn drive(&mut self) -> Infallible {
         if let Some(call) = &mut self.call {
-            self.ended = Some(call.await);
+            self.result = Some(call.await);
             self.call = None;
         }
         std::future::pending().await
     }
 
-    /// The next message, or the end after the last of them.
+    /// The next message, or the call's result after the last one.
     async fn next(&mut self) -> Event {
         loop {
             let Some(call) = &mut self.call else {
-                // Nothing is sent after the end, so what is there is all there is.
-                if let Ok(message) = self.answers.try_recv() {
+                // The call has ended, so only buffered messages remain.
+                if let Ok(message) = self.responses.try_recv() {
                     return Event::Message(message);
                 }
-                return Event::End(self.ended.take().unwrap_or(Ok(())));
+                return Event::End(self.result.take().unwrap_or(Ok(())));
             };
-            let fault = async {
-                match &mut self.fault {
-                    Some(fault) => fault.await.ok(),
+            let request_error = async {
+                match &mut self.request_error {
+                    Some(request_error) => request_error.await.ok(),
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                Some(message) = self.answers.recv() => return Event::Message(message),
+                Some(message) = self.responses.recv() => return Event::Message(message),
                 end = call => {
                     self.call = None;
-                    self.ended = Some(end);
+                    self.result = Some(end);
                 }
-                fault = fault => {
-                    self.fault = None;
-                    if let Some(status) = fault {
+                request_error = request_error => {
+                    self.request_error = None;
+                    if let Some(status) = request_error {
                         self.call = None;
-                        self.ended = Some(Err(status));
+                        self.result = Some(Err(status));
                     }
                 }
-                status = self.cut.made() => {
+                status = self.cancellation.wait() => {
                     self.call = None;
-                    self.ended = Some(Err(status));
+                    self.result = Some(Err(status));
                 }
             }
         }

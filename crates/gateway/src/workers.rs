@@ -1,45 +1,48 @@
-//! Serves who has come in by a client or metrics listener: with HTTP/2 and gRPC, or with HTTP/1.1, as its first bytes
-//! say.
+//! Serves the connections of client and metrics listeners. A connection's first bytes select HTTP/2, including gRPC, or
+//! HTTP/1.1.
 //!
-//! Every core has a thread with a runtime of its own; a connection lives on one of them
-//! from beginning to end, so that its requests never change threads before they are proposed.
+//! Each worker thread has its own runtime. A connection stays on one thread, so that its requests never change threads
+//! before they are proposed.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use net::accept::{self, Admission, Arrival, Listener, Places, Stream};
+use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener, Stream};
 use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use crate::{Doors, Peer, Site};
+use crate::{ListenerKind, Peer, Site};
 
-/// Less than any time-out of a request.
-const NEAR_TIMER: Duration = Duration::from_secs(1);
+pub use crate::deprecated::workers::*;
 
-/// What a listener serves.
+/// Shorter than any request timeout.
+const SHORT_TIMER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The services, endpoints and handshake rules of one listener.
 #[derive(Clone)]
-pub struct Door<S> {
+pub struct ListenerConfig<S> {
     pub services: Arc<S>,
     pub http: Arc<dyn Site>,
-    pub doors: Doors,
-    /// Pages and gateway are served here.
+    /// The kind of listener, which selects the HTTP endpoints.
+    pub doors: ListenerKind,
+    /// Whether to serve the HTTP endpoints and the gateway.
     pub pages: bool,
     pub admission: Admission,
     pub config: Arc<http2::Config>,
 }
 
-struct Arrived<S> {
-    arrival: Arrival,
-    door: Door<S>,
+struct NewConnection<S> {
+    incoming: Incoming,
+    listener_config: ListenerConfig<S>,
 }
 
 /// The threads that serve connections.
 #[derive(Clone)]
 pub struct Workers<S> {
-    queues: Arc<[mpsc::UnboundedSender<Arrived<S>>]>,
+    queues: Arc<[mpsc::UnboundedSender<NewConnection<S>>]>,
     next: Arc<AtomicUsize>,
     shutdown: watch::Receiver<bool>,
     open: Arc<AtomicUsize>,
@@ -47,10 +50,10 @@ pub struct Workers<S> {
 }
 
 impl<S: http2::Service + Clone> Workers<S> {
-    /// Starts `count` threads. When `shutdown` turns true, clients are told to go away.
+    /// Starts `count` threads. Their connections close gracefully once `shutdown` becomes true.
     ///
     /// # Errors
-    /// When a thread or its runtime cannot be made.
+    /// A thread or its runtime cannot be created.
     pub fn start(count: usize, shutdown: watch::Receiver<bool>) -> io::Result<Workers<S>> {
         Workers::start_with(count, shutdown, || ())
     }
@@ -58,12 +61,12 @@ impl<S: http2::Service + Clone> Workers<S> {
     /// As [`Workers::start`]. Each thread first calls `on_start` inside its runtime.
     ///
     /// # Errors
-    /// When a thread or its runtime cannot be made.
+    /// A thread or its runtime cannot be created.
     pub fn start_with(count: usize, shutdown: watch::Receiver<bool>, on_start: fn()) -> io::Result<Workers<S>> {
         let open = Arc::new(AtomicUsize::new(0));
         let (mut queues, mut runtimes) = (Vec::new(), Vec::new());
         for number in 0..count {
-            let (sender, mut arrivals) = mpsc::unbounded_channel::<Arrived<S>>();
+            let (sender, mut queue) = mpsc::unbounded_channel::<NewConnection<S>>();
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .thread_name("blocking")
@@ -72,13 +75,13 @@ impl<S: http2::Service + Clone> Workers<S> {
             let (shutdown, open) = (shutdown.clone(), open.clone());
             host::threads::spawn(&format!("net-{number}"), move || {
                 runtime.block_on(async move {
-                    tokio::spawn(keep_a_timer_near());
+                    tokio::spawn(keep_short_timer_pending());
                     on_start();
-                    while let Some(arrived) = arrivals.recv().await {
-                        let (shutdown, open) = (shutdown.clone(), Open::new(&open));
+                    while let Some(connection) = queue.recv().await {
+                        let (shutdown, open) = (shutdown.clone(), OpenGuard::new(&open));
                         tokio::spawn(async move {
                             let _open = open;
-                            if let Err(error) = serve(arrived, shutdown).await {
+                            if let Err(error) = serve(connection, shutdown).await {
                                 log::debug("a connection ended", &[error_field(&error)]);
                             }
                         });
@@ -96,23 +99,23 @@ impl<S: http2::Service + Clone> Workers<S> {
         })
     }
 
-    /// Of each thread its own.
+    /// One runtime per thread.
     pub fn runtimes(&self) -> &[tokio::runtime::Handle] {
         &self.runtimes
     }
 
     /// Serves the connections of a listener until shutdown.
-    pub async fn listen(self, listener: Listener, door: Door<S>, places: Places) {
-        let hand_over = |arrival| {
+    pub async fn listen(self, listener: Listener, listener_config: ListenerConfig<S>, limiter: ConnectionLimiter) {
+        let dispatch = |incoming| {
             let worker = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
-            let door = door.clone();
-            // A worker lives as long as its queue.
-            let _ = self.queues[worker].send(Arrived { arrival, door });
+            let listener_config = listener_config.clone();
+            // Cannot fail: a worker runs until its queue's sender is dropped.
+            let _ = self.queues[worker].send(NewConnection { incoming, listener_config });
         };
-        accept::accept(listener, places, self.shutdown.clone(), hand_over).await;
+        accept::accept(listener, limiter, self.shutdown.clone(), dispatch).await;
     }
 
-    /// Waits until all connections have ended, or the time is up.
+    /// Waits until all connections have closed, for at most `limit`.
     pub async fn drained(&self, limit: Duration) {
         let deadline = tokio::time::Instant::now() + limit;
         while self.open.load(Ordering::Relaxed) > 0 && tokio::time::Instant::now() < deadline {
@@ -121,73 +124,76 @@ impl<S: http2::Service + Clone> Workers<S> {
     }
 }
 
-/// tokio wakes its own thread through the kernel for a timer that is nearer than all others, as each request's time-out
-/// is on an idle thread. A timer that is always nearer saves two system calls a request.
-async fn keep_a_timer_near() {
+/// tokio wakes its own thread through the kernel when a new timer expires before all others, as every request's timeout
+/// does on an idle thread. Keeping an earlier timer pending saves two system calls per request.
+async fn keep_short_timer_pending() {
     loop {
-        tokio::time::sleep(NEAR_TIMER).await;
+        tokio::time::sleep(SHORT_TIMER_INTERVAL).await;
     }
 }
 
-/// Counts an open connection.
-struct Open(Arc<AtomicUsize>);
+/// Counts a connection as open until it is dropped.
+struct OpenGuard(Arc<AtomicUsize>);
 
-impl Open {
-    fn new(count: &Arc<AtomicUsize>) -> Open {
+impl OpenGuard {
+    fn new(count: &Arc<AtomicUsize>) -> OpenGuard {
         count.fetch_add(1, Ordering::Relaxed);
-        Open(count.clone())
+        OpenGuard(count.clone())
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-const HANG_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-async fn serve<S: http2::Service>(arrived: Arrived<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
-    let Arrived { arrival, door } = arrived;
-    let Some(guest) = arrival.greet(&door.admission, &mut shutdown).await else {
+async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
+    let NewConnection { incoming, listener_config } = connection;
+    let Some(established) = incoming.handshake(&listener_config.admission, &mut shutdown).await else {
         return Ok(());
     };
-    let (stream, mut place) = (guest.stream, guest.place);
+    let (stream, mut slot) = (established.stream, established.place);
     let peer = Peer {
-        address: guest.address,
-        tls: guest.is_tls,
-        common_name: guest.identity.map(|identity| identity.common_name).filter(|name| !name.is_empty()),
+        address: established.address,
+        tls: established.is_tls,
+        common_name: established
+            .identity
+            .map(|identity| identity.common_name)
+            .filter(|name| !name.is_empty()),
         hung_up: None,
     };
     tokio::select! {
         biased;
-        result = converse(stream, peer, door, shutdown) => result,
-        () = place.evicted() => Ok(()),
+        result = serve_protocol(stream, peer, listener_config, shutdown) => result,
+        () = slot.evicted() => Ok(()),
     }
 }
 
-async fn converse<S: http2::Service>(
+async fn serve_protocol<S: http2::Service>(
     stream: Stream,
     peer: Peer,
-    door: Door<S>,
+    listener_config: ListenerConfig<S>,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     if stream.is_tls_handshake() {
-        return hang_up(stream).await;
+        return close_and_drain(stream).await;
     }
-    // Without gRPC, HTTP/2 is what TLS has agreed on, or nothing.
-    if stream.is_http2() && (door.config.grpc || peer.tls) {
+    // A listener without gRPC serves HTTP/2 only over TLS.
+    if stream.is_http2() && (listener_config.config.grpc || peer.tls) {
         let stop = async move {
-            // A closed channel means the same: the process ends.
+            // A dropped sender also means shutdown.
             let _ = shutdown.wait_for(|stop| *stop).await;
         };
-        let pages = Arc::new(PagesOverHttp2 {
-            http: door.http.clone(),
-            doors: door.doors,
-            shown: door.pages,
+        let endpoints = Arc::new(Http2Endpoints {
+            http: listener_config.http.clone(),
+            kind: listener_config.doors,
+            is_enabled: listener_config.pages,
         });
-        let mut config = door.config;
-        if peer.tls && door.pages {
+        let mut config = listener_config.config;
+        if peer.tls && listener_config.pages {
             // etcd leaves such connections to Go's HTTP server, which does not count pings.
             config = Arc::new(http2::Config {
                 keepalive_min_interval: Duration::ZERO,
@@ -195,46 +201,46 @@ async fn converse<S: http2::Service>(
                 ..(*config).clone()
             });
         }
-        http2::serve_connection(stream, config, Arc::new(peer), door.services, pages, stop).await;
+        http2::serve_connection(stream, config, Arc::new(peer), listener_config.services, endpoints, stop).await;
         return Ok(());
     }
-    if door.pages {
-        return crate::serve::connection(door.http, door.doors, peer, stream, shutdown).await;
+    if listener_config.pages {
+        return crate::serve::connection(listener_config.http, listener_config.doors, peer, stream, shutdown).await;
     }
     Ok(())
 }
 
-/// Ends a connection whose other side speaks TLS to a plain port: it would take an answer in plain words for garbage.
-/// What it says is read to its end, or else it would see the connection break instead of end.
-async fn hang_up(mut stream: Stream) -> io::Result<()> {
+/// Closes a connection that attempts TLS on a plaintext port. No error is sent, because the client could not parse it.
+/// Its input is drained, so that it sees EOF instead of a reset.
+async fn close_and_drain(mut stream: Stream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut rest = tokio::io::sink();
-    let _ = tokio::time::timeout(HANG_UP_TIMEOUT, tokio::io::copy(&mut stream, &mut rest)).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, tokio::io::copy(&mut stream, &mut rest)).await;
     Ok(())
 }
 
-/// Requests over HTTP/2 that are not gRPC.
-struct PagesOverHttp2 {
+/// Handles HTTP/2 requests that are not gRPC.
+struct Http2Endpoints {
     http: Arc<dyn Site>,
-    doors: Doors,
-    shown: bool,
+    kind: ListenerKind,
+    is_enabled: bool,
 }
 
-impl http2::HttpHandler for PagesOverHttp2 {
+impl http2::HttpHandler for Http2Endpoints {
     fn call(
         &self,
         connection: &http2::Connection,
         request: http::Request<http2::Body>,
     ) -> http2::BoxFuture<http::Response<http2::Body>> {
         let peer = connection.downcast_ref::<Peer>().cloned().unwrap_or_default();
-        let (http, doors, shown) = (self.http.clone(), self.doors, self.shown);
+        let (http, kind, is_enabled) = (self.http.clone(), self.kind, self.is_enabled);
         Box::pin(async move {
-            if !shown {
-                let mut missing = http::Response::new(http2::Body::empty());
-                *missing.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
-                return missing;
+            if !is_enabled {
+                let mut response = http::Response::new(http2::Body::empty());
+                *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+                return response;
             }
-            http.handle(doors, peer, request).await
+            http.handle(kind, peer, request).await
         })
     }
 }

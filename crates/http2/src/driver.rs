@@ -1,9 +1,10 @@
-//! Drives a connection: one task that reads, lets its role work, and writes all that came of it at once.
+//! The I/O loop of a connection, shared by client and server.
 //!
-//! Knows sockets and time, but not what a stream is for: that is the [`Role`]'s. A round is: read once, look at the
-//! calls that were woken, frame what may be sent, write once.
+//! The driver owns the socket and the timer, and a [`Role`] owns the calls. Each round reads once, polls the woken
+//! calls, frames their output, and writes it in one batch.
 //!
-//! A connection gives up once: from then on nothing but its last bytes and the moment of its end matter ([`Phase`]).
+//! Closing is irreversible: after [`Phase::Open`], the driver processes no more frames or wakeups, and only flushes and
+//! lingers until a deadline.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,57 +18,58 @@ use tokio::time::{Instant, Sleep};
 
 use crate::frame::{self, ErrorCode, FrameHeader, HEADER_LEN};
 use crate::ready::{Ready, SHUTDOWN, SlotWaker, TIMER};
-use crate::wire::{Event, Fault, OUTPUT_MARK, Wire};
+use crate::wire::{Event, H2Error, OUTPUT_HIGH_WATERMARK, Wire};
 
-/// Bytes read at once.
+/// Maximum size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// Nothing is read while this much waits to be written: a peer that does not read gets nothing done.
-const READ_MARK: usize = 2 * OUTPUT_MARK;
-/// Rounds before other tasks get their turn.
-const ROUNDS: usize = 16;
-/// How long a finished connection waits for the peer to close it.
-const LINGER: Duration = Duration::from_secs(1);
-/// How long it may take to write its last bytes.
-const LAST_WRITE: Duration = Duration::from_secs(10);
-/// What our keep-alive pings carry.
+/// Reading pauses while more output than this is pending, so a peer that does not read cannot cause more work.
+const READ_PAUSE_BYTES: usize = 2 * OUTPUT_HIGH_WATERMARK;
+/// The driver yields to other tasks after this many rounds.
+const MAX_ROUNDS_PER_POLL: usize = 16;
+/// How long to wait for the peer's close after shutting down the write side.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a closing connection may take to write its pending output.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The payload of keepalive pings.
 const KEEPALIVE_PING: [u8; 8] = *b"keepaliv";
 
 thread_local! {
-    /// Where every connection of the thread reads to: an idle connection holds no buffer.
+    /// The read buffer of all connections on this thread, so that an idle connection holds none.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// What a connection is for.
+/// The client or server logic of a connection.
 pub(crate) trait Role {
     type Call;
 
     fn wire(&mut self) -> &mut Wire<Self::Call>;
 
-    /// Works on what a frame means.
-    fn event(&mut self, event: Event<'_>) -> Result<(), Fault>;
+    /// Handles a received frame that `Wire` has validated.
+    fn on_event(&mut self, on_event: Event<'_>) -> Result<(), H2Error>;
 
-    /// The stream was reset by us (the frame is written).
-    fn stream_fault(&mut self, id: u32, code: ErrorCode);
+    /// Ends the call after a stream error. The driver has already queued `RST_STREAM`.
+    fn on_stream_error(&mut self, id: u32, code: ErrorCode);
 
-    /// The waker of a slot, or one of the role's own numbers, was woken.
-    fn woken(&mut self, slot: u32);
+    /// Handles a wakeup of a stream's slot, or of a reserved slot that the role owns (`COMMANDS`).
+    fn on_wake(&mut self, slot: u32);
 
-    /// The slot may be able to send.
-    fn pump(&mut self, slot: u32);
+    /// The stream in this slot may be able to send again.
+    fn on_writable(&mut self, slot: u32);
 
-    /// The next moment at which `on_time` has something to do.
-    fn next_time(&self) -> Option<Instant>;
+    /// When `on_timer` must next be called.
+    fn next_deadline(&self) -> Option<Instant>;
 
-    fn on_time(&mut self, now: Instant);
+    fn on_timer(&mut self, now: Instant);
 
-    /// The caller wants the connection to end gracefully.
+    /// Starts a graceful shutdown.
     fn shutdown(&mut self);
 
     /// Whether the connection may be closed now.
     fn is_done(&mut self) -> bool;
 
-    /// The connection is gone: all calls end. `why` is empty for a regular end.
-    fn end(&mut self, why: &str);
+    /// Ends all calls, because the connection is closing. `reason` is empty for a clean close. May be called
+    /// repeatedly.
+    fn end(&mut self, reason: &str);
 }
 
 /// When to ping the peer.
@@ -75,22 +77,21 @@ pub(crate) trait Role {
 pub(crate) struct KeepAlive {
     pub interval: Option<Duration>,
     pub timeout: Duration,
-    /// Also while no call is open.
+    /// Also ping while no stream is open.
     pub without_streams: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// Writes what is left until the moment has come, then closes.
+    /// Writes the pending output, then shuts down the write side. Times out at this deadline.
     Flushing(Instant),
-    /// Our side is closed; the peer's bytes are thrown away until it closes, or the moment has come.
+    /// The write side is shut down. Discards input until the peer closes or this deadline passes.
     Lingering(Instant),
 }
 
 impl Phase {
-    /// When a connection that ends is closed at the latest.
-    fn ends_at(self) -> Option<Instant> {
+    fn close_deadline(self) -> Option<Instant> {
         match self {
             Phase::Open => None,
             Phase::Flushing(until) | Phase::Lingering(until) => Some(until),
@@ -104,16 +105,16 @@ enum Step {
     Ended,
 }
 
-/// A connection's future; ends with the connection.
+/// The future that runs a connection until it closes.
 pub(crate) struct Driver<IO, R: Role, F> {
     io: IO,
     role: R,
     ready: Arc<Ready>,
     shutdown: Option<Pin<Box<F>>>,
     shutdown_waker: Arc<SlotWaker>,
-    /// What is still to come of the client's preface.
+    /// The bytes of the client's preface that have not arrived yet.
     preface: &'static [u8],
-    /// A frame that has not arrived whole.
+    /// The start of a partly received frame.
     leftover: Vec<u8>,
     woken: Vec<u32>,
     phase: Phase,
@@ -122,8 +123,8 @@ pub(crate) struct Driver<IO, R: Role, F> {
     timer_waker: Arc<SlotWaker>,
     keepalive: KeepAlive,
     last_read: Instant,
-    pinged: Option<Instant>,
-    handshake_by: Option<Instant>,
+    ping_sent_at: Option<Instant>,
+    handshake_deadline: Option<Instant>,
 }
 
 impl<IO, R, F> Driver<IO, R, F>
@@ -140,7 +141,7 @@ where
         shutdown: Option<F>,
     ) -> Driver<IO, R, F> {
         let shutdown_waker = SlotWaker::new(&ready, SHUTDOWN);
-        // Has the request polled for the first time.
+        // Schedules the first poll of `shutdown`, which registers its waker.
         shutdown_waker.notify();
         Driver {
             io,
@@ -157,61 +158,62 @@ where
             sleep_until: None,
             keepalive,
             last_read: Instant::now(),
-            pinged: None,
-            handshake_by: None,
+            ping_sent_at: None,
+            handshake_deadline: None,
         }
     }
 
-    /// Expects the client's preface within the time given.
-    pub(crate) fn expect_preface(mut self, within: Duration) -> Driver<IO, R, F> {
+    /// Requires the client's preface within `timeout`.
+    pub(crate) fn expect_preface(mut self, timeout: Duration) -> Driver<IO, R, F> {
         self.preface = frame::PREFACE;
-        self.handshake_by = Some(Instant::now() + within);
+        self.handshake_deadline = Some(Instant::now() + timeout);
         self
     }
 
     fn round(&mut self, cx: &mut Context<'_>) -> Step {
-        let held = self.role.wire().out.len() > READ_MARK;
-        let progress = match self.read(cx, held) {
+        let read_paused = self.role.wire().out.len() > READ_PAUSE_BYTES;
+        let progress = match self.read(cx, read_paused) {
             Poll::Ready(Ok(())) => true,
-            Poll::Ready(Err(why)) => return self.ended(&why),
+            Poll::Ready(Err(reason)) => return self.finish(&reason),
             Poll::Pending => false,
         };
-        self.look_at_woken();
-        if self.phase.ends_at().is_some_and(|until| Instant::now() >= until) {
-            return self.ended("");
+        self.process_wakeups();
+        if self.phase.close_deadline().is_some_and(|until| Instant::now() >= until) {
+            return self.finish("");
         }
         if !matches!(self.phase, Phase::Lingering(_)) {
             match self.send(cx) {
                 Poll::Ready(Ok(true)) => return Step::Again,
-                Poll::Ready(Err(why)) => return self.ended(&why),
-                // The socket was not asked for what has come meanwhile, so it would not wake us either.
-                Poll::Ready(Ok(false)) if held => return Step::Again,
+                Poll::Ready(Err(reason)) => return self.finish(&reason),
+                // Reading was paused, so no read waker is registered. Run another round instead of sleeping.
+                Poll::Ready(Ok(false)) if read_paused => return Step::Again,
                 Poll::Ready(Ok(false)) | Poll::Pending => {}
             }
         }
-        self.arm();
+        self.arm_timer();
         if progress { Step::Again } else { Step::Idle }
     }
 
-    fn ended(&mut self, why: &str) -> Step {
-        self.role.end(why);
+    fn finish(&mut self, reason: &str) -> Step {
+        self.role.end(reason);
         Step::Ended
     }
 
     // ---- reading ----
 
-    /// Reads once and works on the frames, unless reading is held up. Ready: there may be more.
-    fn read(&mut self, cx: &mut Context<'_>, held: bool) -> Poll<Result<(), String>> {
-        if held || matches!(self.phase, Phase::Flushing(_)) {
+    /// Reads once and processes the frames, unless reading is paused. `Ready(Ok)` means that more input may be
+    /// available.
+    fn read(&mut self, cx: &mut Context<'_>, read_paused: bool) -> Poll<Result<(), String>> {
+        if read_paused || matches!(self.phase, Phase::Flushing(_)) {
             return Poll::Pending;
         }
         let mut scratch = SCRATCH.take();
-        let kept = self.leftover.len();
-        if scratch.len() < kept + READ_BYTES {
-            scratch.resize(kept + READ_BYTES, 0);
+        let leftover_len = self.leftover.len();
+        if scratch.len() < leftover_len + READ_BYTES {
+            scratch.resize(leftover_len + READ_BYTES, 0);
         }
-        scratch[..kept].copy_from_slice(&self.leftover);
-        let mut buffer = ReadBuf::new(&mut scratch[kept..kept + READ_BYTES]);
+        scratch[..leftover_len].copy_from_slice(&self.leftover);
+        let mut buffer = ReadBuf::new(&mut scratch[leftover_len..leftover_len + READ_BYTES]);
         let result = Pin::new(&mut self.io).poll_read(cx, &mut buffer);
         let read = buffer.filled().len();
         let outcome = match result {
@@ -219,7 +221,7 @@ where
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
             Poll::Ready(Ok(())) if read == 0 => Poll::Ready(Err(String::from("the peer closed the connection"))),
             Poll::Ready(Ok(())) => {
-                self.received(&scratch[..kept + read], kept);
+                self.process_input(&scratch[..leftover_len + read], leftover_len);
                 Poll::Ready(Ok(()))
             }
         };
@@ -227,22 +229,22 @@ where
         outcome
     }
 
-    /// Works on bytes, of which the first `kept` are those left over.
-    fn received(&mut self, bytes: &[u8], kept: usize) {
+    /// The first `leftover_len` of `bytes` come from the previous read.
+    fn process_input(&mut self, bytes: &[u8], leftover_len: usize) {
         let now = Instant::now();
         self.last_read = now;
-        self.pinged = None;
+        self.ping_sent_at = None;
         self.role.wire().now = now;
         let mut rest = bytes;
         while self.phase == Phase::Open {
-            match self.frame(&mut rest) {
+            match self.process_frame(&mut rest) {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(Fault::Stream(id, code)) => {
+                Err(H2Error::Stream(id, code)) => {
                     self.role.wire().reset(id, code);
-                    self.role.stream_fault(id, code);
+                    self.role.on_stream_error(id, code);
                 }
-                Err(Fault::Connection(code, why)) => self.fail(code, why),
+                Err(H2Error::Connection(code, reason)) => self.fail(code, reason),
             }
         }
         if self.phase != Phase::Open {
@@ -251,17 +253,17 @@ where
         self.leftover.clear();
         if !rest.is_empty() {
             self.leftover.extend_from_slice(rest);
-        } else if kept > 0 {
+        } else if leftover_len > 0 {
             self.leftover = Vec::new();
         }
     }
 
-    /// Takes one frame off `rest`; false: it is not there whole.
-    fn frame(&mut self, rest: &mut &[u8]) -> Result<bool, Fault> {
+    /// Consumes one frame, or a part of the preface, from `rest`. Returns `false` if more bytes are needed.
+    fn process_frame(&mut self, rest: &mut &[u8]) -> Result<bool, H2Error> {
         if !self.preface.is_empty() {
             let part = self.preface.len().min(rest.len());
             if self.preface[..part] != rest[..part] {
-                return Err(Fault::Connection(ErrorCode::PROTOCOL_ERROR, "bad preface"));
+                return Err(H2Error::Connection(ErrorCode::PROTOCOL_ERROR, "bad preface"));
             }
             self.preface = &self.preface[part..];
             *rest = &rest[part..];
@@ -276,32 +278,32 @@ where
             return Ok(false);
         };
         *rest = &rest[HEADER_LEN + header.len..];
-        self.handshake_by = None;
+        self.handshake_deadline = None;
         let event = self.role.wire().receive(header, payload)?;
         match event {
             Event::Nothing => Ok(true),
-            event => self.role.event(event).map(|()| true),
+            event => self.role.on_event(event).map(|()| true),
         }
     }
 
-    /// Tells the peer why the connection ends.
-    fn fail(&mut self, code: ErrorCode, why: &'static str) {
+    /// Handles a connection error: queues GOAWAY, ends all calls, and starts to close.
+    fn fail(&mut self, code: ErrorCode, reason: &'static str) {
         let wire = self.role.wire();
         let last = wire.last_peer_stream;
-        frame::put_goaway(wire.out.buffer(), last, code, why.as_bytes());
-        self.role.end(why);
-        self.phase = Phase::Flushing(Instant::now() + LAST_WRITE);
+        frame::put_goaway(wire.out.buffer(), last, code, reason.as_bytes());
+        self.role.end(reason);
+        self.phase = Phase::Flushing(Instant::now() + FLUSH_TIMEOUT);
     }
 
-    /// Ends a connection whose peer takes nothing any more: there is no use in a last word.
-    fn abandon(&mut self, why: &str) {
-        self.role.end(why);
+    /// Closes without GOAWAY, because an unresponsive peer would not read it.
+    fn abort(&mut self, reason: &str) {
+        self.role.end(reason);
         self.phase = Phase::Flushing(Instant::now());
     }
 
-    // ---- calls and time ----
+    // ---- wakeups and timers ----
 
-    fn look_at_woken(&mut self) {
+    fn process_wakeups(&mut self) {
         let mut woken = std::mem::take(&mut self.woken);
         self.ready.take(&mut woken);
         for slot in woken.drain(..) {
@@ -313,11 +315,11 @@ where
                 continue;
             }
             match slot {
-                TIMER => self.on_time(),
+                TIMER => self.on_timer(),
                 SHUTDOWN => self.poll_shutdown_request(),
                 slot => {
                     self.role.wire().streams.rearm(slot);
-                    self.role.woken(slot);
+                    self.role.on_wake(slot);
                 }
             }
         }
@@ -335,16 +337,16 @@ where
         }
     }
 
-    fn on_time(&mut self) {
+    fn on_timer(&mut self) {
         let now = Instant::now();
-        if self.handshake_by.is_some_and(|by| by <= now) {
+        if self.handshake_deadline.is_some_and(|by| by <= now) {
             return self.fail(ErrorCode::SETTINGS_TIMEOUT, "timed out waiting for the HTTP/2 preface");
         }
-        self.role.on_time(now);
+        self.role.on_timer(now);
         let Some(interval) = self.keepalive.interval else { return };
-        match self.pinged {
-            Some(pinged) if pinged + self.keepalive.timeout <= now => {
-                self.abandon("keepalive ping failed to receive ACK within timeout")
+        match self.ping_sent_at {
+            Some(ping_sent_at) if ping_sent_at + self.keepalive.timeout <= now => {
+                self.abort("keepalive ping failed to receive ACK within timeout")
             }
             None if self.last_read + interval <= now
                 && !self.keepalive.without_streams
@@ -354,28 +356,29 @@ where
             }
             None if self.last_read + interval <= now => {
                 frame::put_ping(self.role.wire().out.buffer(), false, &KEEPALIVE_PING);
-                self.pinged = Some(now);
+                self.ping_sent_at = Some(now);
             }
             _ => {}
         }
     }
 
-    /// The next moment at which there is something to do.
-    fn next_time(&self) -> Option<Instant> {
-        if let Some(end) = self.phase.ends_at() {
+    fn next_deadline(&self) -> Option<Instant> {
+        if let Some(end) = self.phase.close_deadline() {
             return Some(end);
         }
-        let keepalive = self.keepalive.interval.map(|interval| match self.pinged {
-            Some(pinged) => pinged + self.keepalive.timeout,
+        let keepalive = self.keepalive.interval.map(|interval| match self.ping_sent_at {
+            Some(ping_sent_at) => ping_sent_at + self.keepalive.timeout,
             None => self.last_read + interval,
         });
-        [self.handshake_by, self.role.next_time(), keepalive].into_iter().flatten().min()
+        [self.handshake_deadline, self.role.next_deadline(), keepalive]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Sets the timer to that moment.
-    fn arm(&mut self) {
-        let Some(next) = self.next_time() else { return };
-        // A timer that is too early costs one look; setting it anew for each frame would cost more.
+    fn arm_timer(&mut self) {
+        let Some(next) = self.next_deadline() else { return };
+        // A timer that fires early costs one spurious wakeup, which is cheaper than resetting it for every frame.
         if self.sleep_until.is_some_and(|until| until <= next) {
             return;
         }
@@ -394,21 +397,21 @@ where
 
     // ---- writing ----
 
-    /// Frames and writes. Ready(true): another round may write more.
+    /// Frames pending data and writes it. `Ready(Ok(true))` requests another round.
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, String>> {
-        while self.role.wire().out.len() <= OUTPUT_MARK {
+        while self.role.wire().out.len() <= OUTPUT_HIGH_WATERMARK {
             let Some(slot) = self.role.wire().next_queued() else { break };
-            self.role.pump(slot);
+            self.role.on_writable(slot);
         }
         if self.phase == Phase::Open && self.role.is_done() {
-            self.phase = Phase::Flushing(Instant::now() + LAST_WRITE);
+            self.phase = Phase::Flushing(Instant::now() + FLUSH_TIMEOUT);
         }
         match self.role.wire().out.poll_write(&mut self.io, cx) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string())),
             Poll::Ready(Ok(())) => {}
         }
-        // TLS keeps what it has sealed until it is flushed.
+        // TLS buffers encrypted records until a flush.
         match Pin::new(&mut self.io).poll_flush(cx) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string())),
@@ -422,14 +425,14 @@ where
             }
             self.role.end("");
             self.leftover = Vec::new();
-            self.phase = Phase::Lingering(Instant::now() + LINGER);
+            self.phase = Phase::Lingering(Instant::now() + LINGER_TIMEOUT);
             return Poll::Ready(Ok(true));
         }
         Poll::Ready(Ok(!self.role.wire().send_queue.is_empty()))
     }
 }
 
-/// A connection that is dropped with calls open must not leave anyone waiting for them.
+/// Ends the open calls, so that no caller or handler waits forever.
 impl<IO, R: Role, F> Drop for Driver<IO, R, F> {
     fn drop(&mut self) {
         self.role.end("the connection was dropped");
@@ -447,7 +450,7 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
         this.ready.begin(cx.waker());
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS_PER_POLL {
             match this.round(cx) {
                 Step::Ended => return Poll::Ready(()),
                 Step::Again => {}

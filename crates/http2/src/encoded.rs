@@ -1,16 +1,16 @@
-//! An encoded message on its way out: a few bytes in place, or a list of shared chunks.
+//! An encoded outgoing message: a few inline bytes, or a list of reference-counted chunks.
 //!
-//! A small answer costs no allocation; a large one is written around the stored bytes it holds. Never knows frames or
-//! windows: `output` takes as many bytes as those allow.
+//! A small response needs no allocation, and a large one is written from the stored bytes without copying them. `wire`
+//! consumes as many bytes at a time as frame size and flow control allow.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
-use crate::shelf::Again;
+use crate::response_budget::Regenerator;
 
-/// Chunks from this size on are shared with the socket's write instead of copied.
-pub(crate) const SHARE_FROM: usize = 4096;
+/// Chunks of at least this size are passed to the socket write by reference. Smaller ones are copied.
+pub(crate) const MIN_SHARED_BYTES: usize = 4096;
 
 /// One encoded message.
 #[derive(Clone, Debug)]
@@ -21,29 +21,29 @@ pub(crate) enum Repr {
     Inline { start: u8, end: u8, data: [u8; Encoded::INLINE] },
     One(Bytes),
     Many { len: usize, chunks: VecDeque<Bytes> },
-    Renewable(Box<Renewable>),
+    Regenerable(Box<Regenerable>),
 }
 
-/// What is left of a message that can be made again.
+/// The unsent part of a message that can be regenerated.
 #[derive(Clone, Debug)]
-pub(crate) struct Renewable {
+pub(crate) struct Regenerable {
     rest: Encoded,
-    /// Bytes that follow the rest and are not here: nobody has made them yet.
+    /// The number of bytes after `rest` that have not been produced yet.
     missing: usize,
-    /// Bytes of the whole message.
+    /// The length of the entire message, including bytes already consumed.
     len: usize,
-    again: Again,
+    regenerator: Regenerator,
 }
 
 impl Encoded {
-    /// Messages up to this size are kept in place.
+    /// Messages up to this size are stored inline.
     pub const INLINE: usize = 62;
 
     pub fn empty() -> Encoded {
         Encoded::copy_from(&[])
     }
 
-    /// A message of the given bytes; copies them.
+    /// Copies the bytes into a new message.
     pub fn copy_from(message: &[u8]) -> Encoded {
         if message.len() > Encoded::INLINE {
             return Encoded(Repr::One(Bytes::copy_from_slice(message)));
@@ -65,7 +65,7 @@ impl Encoded {
         }
         let mut data = [0; Encoded::INLINE];
         let fits = message.encode(&mut &mut data[..]);
-        assert!(fits.is_ok(), "a message longer than its own encoded_len");
+        assert!(fits.is_ok(), "the message is longer than its encoded_len");
         Encoded(Repr::Inline {
             start: 0,
             end: len as u8,
@@ -73,68 +73,74 @@ impl Encoded {
         })
     }
 
-    /// Starts a message that is put together from small pieces and shared bytes.
+    /// Starts a message that is assembled from copied and shared bytes.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// A message in several pieces, which follow each other.
-    pub fn from_pieces(pieces: Vec<Bytes>) -> Encoded {
+    /// The concatenation of `chunks`, without copying.
+    pub fn from_chunks(chunks: Vec<Bytes>) -> Encoded {
         Encoded(Repr::Many {
-            len: pieces.iter().map(Bytes::len).sum(),
-            chunks: pieces.into(),
+            len: chunks.iter().map(Bytes::len).sum(),
+            chunks: chunks.into(),
         })
     }
 
-    /// Says how the message, of which this is the end, can be made again: then nobody has to keep it for a peer that
-    /// does not read. `len`: of the whole message.
+    /// Attaches a regenerator, so that the response budget can evict the message while the peer is not reading. `self`
+    /// is a suffix of the message, and `len` is the length of the entire message.
     #[must_use]
-    pub fn renewable(self, len: usize, again: Again) -> Encoded {
-        self.begins(0, len, again)
+    pub fn regenerable(self, len: usize, regenerator: Regenerator) -> Encoded {
+        self.partial(0, len, regenerator)
     }
 
-    /// As [`Encoded::renewable`], but `missing` bytes more follow, which are made when the peer wants them.
+    /// Like [`Encoded::regenerable`], but `missing` more bytes follow `self`. They are produced when the peer can
+    /// receive them.
     #[must_use]
-    pub fn begins(self, missing: usize, len: usize, again: Again) -> Encoded {
+    pub fn partial(self, missing: usize, len: usize, regenerator: Regenerator) -> Encoded {
         let rest = self;
-        Encoded(Repr::Renewable(Box::new(Renewable { rest, missing, len, again })))
+        Encoded(Repr::Regenerable(Box::new(Regenerable {
+            rest,
+            missing,
+            len,
+            regenerator,
+        })))
     }
 
-    /// Bytes that are here.
-    pub(crate) fn made(&self) -> usize {
+    /// The number of remaining bytes that are in memory.
+    pub(crate) fn materialized_len(&self) -> usize {
         match &self.0 {
-            Repr::Renewable(renewable) => renewable.rest.len(),
+            Repr::Regenerable(regenerable) => regenerable.rest.len(),
             _ => self.len(),
         }
     }
 
-    /// Whether all that is left to be taken is here.
-    pub fn is_made(&self) -> bool {
-        self.made() == self.len()
+    /// Whether all remaining bytes are in memory.
+    pub fn is_materialized(&self) -> bool {
+        self.materialized_len() == self.len()
     }
 
-    /// What is here of the message, and, if it is renewable, the length of the whole and how it is made.
-    pub fn into_parts(self) -> (Encoded, Option<(usize, Again)>) {
+    /// Returns the bytes in memory and, for a regenerable message, its total length and its regenerator.
+    pub fn into_parts(self) -> (Encoded, Option<(usize, Regenerator)>) {
         match self.0 {
-            Repr::Renewable(renewable) => (renewable.rest, Some((renewable.len, renewable.again))),
+            Repr::Regenerable(regenerable) => (regenerable.rest, Some((regenerable.len, regenerable.regenerator))),
             _ => (self, None),
         }
     }
 
-    /// Takes the next `count` bytes off, as one piece.
+    /// Removes the first `count` bytes, and returns a contiguous copy.
     pub fn split_to(&mut self, count: usize) -> Bytes {
-        let mut piece = Vec::with_capacity(count);
-        self.take_into(count, &mut piece);
-        Bytes::from(piece)
+        let mut buffer = Vec::with_capacity(count);
+        self.take_into(count, &mut buffer);
+        Bytes::from(buffer)
     }
 
-    /// What is left to be taken, in bytes.
+    /// The number of remaining bytes, including those not produced yet.
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Inline { start, end, .. } => usize::from(end - start),
             Repr::One(bytes) => bytes.len(),
             Repr::Many { len, .. } => *len,
-            Repr::Renewable(renewable) => renewable.rest.len() + renewable.missing,
+            Repr::Regenerable(regenerable) => regenerable.rest.len() + regenerable.missing,
         }
     }
 
@@ -142,23 +148,23 @@ impl Encoded {
         self.len() == 0
     }
 
-    /// The whole message as one piece; copies if it is in several.
+    /// Returns the bytes in memory as one buffer. Copies unless they are a single shared chunk.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
             Repr::Inline { start, end, data } => Bytes::copy_from_slice(&data[usize::from(start)..usize::from(end)]),
             Repr::One(bytes) => bytes,
             Repr::Many { len, chunks } => {
-                let mut whole = Vec::with_capacity(len);
-                chunks.iter().for_each(|chunk| whole.extend_from_slice(chunk));
-                Bytes::from(whole)
+                let mut buffer = Vec::with_capacity(len);
+                chunks.iter().for_each(|chunk| buffer.extend_from_slice(chunk));
+                Bytes::from(buffer)
             }
-            Repr::Renewable(renewable) => renewable.rest.into_bytes(),
+            Repr::Regenerable(regenerable) => regenerable.rest.into_bytes(),
         }
     }
 
-    /// Takes the next `count` bytes: small pieces through `copy`, large ones through `share`.
+    /// Moves the next `count` bytes to `sink`: small chunks through `copy`, large ones through `share`.
     pub(crate) fn take_into(&mut self, mut count: usize, sink: &mut impl Sink) {
-        assert!(count <= self.made(), "taking more of a message than there is");
+        assert!(count <= self.materialized_len(), "count exceeds the bytes in memory");
         match &mut self.0 {
             Repr::Inline { start, data, .. } => {
                 let from = usize::from(*start);
@@ -177,15 +183,15 @@ impl Encoded {
                     }
                 }
             }
-            Repr::Renewable(renewable) => renewable.rest.take_into(count, sink),
+            Repr::Regenerable(regenerable) => regenerable.rest.take_into(count, sink),
         }
     }
 }
 
-/// What is here, read from front to back.
+/// Covers only the bytes in memory.
 impl Buf for Encoded {
     fn remaining(&self) -> usize {
-        self.made()
+        self.materialized_len()
     }
 
     fn chunk(&self) -> &[u8] {
@@ -193,17 +199,17 @@ impl Buf for Encoded {
             Repr::Inline { start, end, data } => &data[usize::from(*start)..usize::from(*end)],
             Repr::One(bytes) => bytes,
             Repr::Many { chunks, .. } => chunks.front().map_or(&[], |chunk| chunk),
-            Repr::Renewable(renewable) => renewable.rest.chunk(),
+            Repr::Regenerable(regenerable) => regenerable.rest.chunk(),
         }
     }
 
     fn advance(&mut self, count: usize) {
-        self.take_into(count, &mut Nowhere);
+        self.take_into(count, &mut Discard);
     }
 }
 
 fn take_chunk(chunk: &mut Bytes, count: usize, sink: &mut impl Sink) {
-    if count >= SHARE_FROM {
+    if count >= MIN_SHARED_BYTES {
         sink.share(chunk.split_to(count));
     } else {
         sink.copy(&chunk[..count]);
@@ -211,7 +217,7 @@ fn take_chunk(chunk: &mut Bytes, count: usize, sink: &mut impl Sink) {
     }
 }
 
-/// Where the bytes of a message go.
+/// A destination for message bytes, by copy or by reference.
 pub(crate) trait Sink {
     fn copy(&mut self, bytes: &[u8]);
     fn share(&mut self, bytes: Bytes);
@@ -227,9 +233,9 @@ impl Sink for Vec<u8> {
     }
 }
 
-struct Nowhere;
+struct Discard;
 
-impl Sink for Nowhere {
+impl Sink for Discard {
     fn copy(&mut self, _: &[u8]) {}
 
     fn share(&mut self, _: Bytes) {}
@@ -247,7 +253,7 @@ impl From<Bytes> for Encoded {
     }
 }
 
-/// Puts a message together: small pieces are copied into one buffer, large shared ones are kept as they are.
+/// Assembles a message. Small writes are copied into one buffer, and large shared chunks are kept by reference.
 #[derive(Default)]
 pub struct Builder {
     tail: Vec<u8>,
@@ -256,19 +262,19 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Room for small pieces, in bytes.
+    /// Reserves capacity in [`Builder::buffer`], in bytes.
     pub fn reserve(&mut self, additional: usize) {
         self.tail.reserve(additional);
     }
 
-    /// The buffer for small pieces (a [`bytes::BufMut`]); append only.
+    /// The buffer for small writes (a [`bytes::BufMut`]). Only append to it.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.tail
     }
 
-    /// Appends shared bytes: copied when copying is cheaper.
+    /// Appends `bytes` by reference, or copies them if they are small.
     pub fn share(&mut self, bytes: &Bytes) {
-        if bytes.len() < SHARE_FROM {
+        if bytes.len() < MIN_SHARED_BYTES {
             self.tail.extend_from_slice(bytes);
             return;
         }

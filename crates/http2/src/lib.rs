@@ -1,20 +1,25 @@
-//! HTTP/2 and gRPC for the hot path: a server and a client, each connection one task.
+//! An HTTP/2 and gRPC server and client, with one task per connection.
 //!
-//! Bytes from a socket become a message handed to a [`Service`], whose answer becomes bytes again. Knows nothing of
-//! etcd: methods are numbers that the service gives out, messages are [`bytes::Bytes`]. Never opens or accepts a socket
-//! (the caller hands over anything that reads and writes), never spawns a task a request (a handler's future is polled
-//! inside its connection's task; a handler that computes for long spawns for itself), never retries.
+//! The server decodes requests, passes them to a [`Service`], and encodes its responses. The crate does not depend on
+//! etcd's types: the service assigns method IDs, and messages are [`bytes::Bytes`]. The caller supplies the connected
+//! socket and handles retries. Handler futures are polled in the connection's task, so a handler must offload long
+//! computations itself.
 //!
-//! Code map: `frame` (the 9-byte header and the payloads), `hpack` (header compression), `flow` (windows), `output`
-//! (what waits to be written), `wire` (the protocol state of a connection, without I/O), `server` and `client` (the two
-//! roles that drive a `wire` over a socket), `grpc` (message framing, statuses, time-outs), `channel` (messages of a
-//! streaming call).
+//! Modules:
+//!
+//! - `frame`, `hpack`, `grpc`: frame encoding, header compression, and gRPC framing, statuses and timeouts.
+//! - `wire`: the protocol state of a connection, including flow control, without I/O.
+//! - `driver`, `output`: the I/O loop and its write queue.
+//! - `server`, `client`: the two roles that the driver runs.
+//! - `channel`: the message queues of a streaming call.
+//! - `response_budget`: the process-wide memory budget for unread responses.
 
 mod body;
 pub mod channel;
 pub mod client;
 mod config;
 mod deadlines;
+mod deprecated;
 mod driver;
 mod encoded;
 mod frame;
@@ -24,9 +29,9 @@ mod hpack;
 mod loom_model;
 mod output;
 mod ready;
+mod response_budget;
 pub mod server;
 mod service;
-mod shelf;
 mod status;
 mod streams;
 mod wire;
@@ -38,13 +43,15 @@ mod sync {
     pub(crate) use parking_lot::Mutex;
 }
 
+pub use crate::deprecated::root::*;
 pub use body::{Body, BoxError, HttpHandler};
 pub use channel::{MessageReceiver, MessageSender, SendError};
 pub use config::Config;
 pub use encoded::{Builder, Encoded};
+pub use response_budget::{
+    DEFAULT_RESPONSE_BUDGET, ParkedMessage, Regenerator, is_response_budget_low, set_response_budget, sweep_responses,
+    take_unread_response_peak, unread_response_bytes,
+};
 pub use server::serve_connection;
 pub use service::{BoxFuture, CallEvent, Connection, Context, Metadata, MethodId, Reply, Route, Service};
-pub use shelf::{
-    Again, SHELF_BYTES, Waiting, is_crowded, set_response_budget, shelved_bytes, sweep_responses, take_shelved_peak,
-};
 pub use status::{Code, Status};

@@ -1,6 +1,6 @@
-//! The alarms that are raised: (member, kind) pairs, shared with whoever shows them.
+//! The active alarms, as (member, type) pairs.
 //!
-//! Changed only by the applier, through entries; read by the gates before a proposal and by health pages on any thread.
+//! Only the applier changes them. Write checks and health endpoints read them from any thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,7 @@ impl Alarms {
         self.inner.corrupt.load(Ordering::Acquire)
     }
 
-    /// The raised alarms of a kind; `None` for all kinds.
+    /// The active alarms of one type, or all of them for `AlarmType::None`.
     pub fn list(&self, kind: AlarmType) -> Vec<AlarmMember> {
         let wanted = kind as i32;
         let list = self.inner.list.read();
@@ -51,34 +51,34 @@ impl Alarms {
             .collect()
     }
 
-    /// Whether this very alarm is raised.
+    /// Whether this member has an active alarm of this type.
     pub fn is_raised(&self, member: MemberId, kind: AlarmType) -> bool {
         self.inner.list.read().binary_search(&(kind as i32, member.0)).is_ok()
     }
 
-    /// Raises an alarm; false if it was raised already.
+    /// Activates an alarm. Returns false if it was already active.
     pub(crate) fn raise(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
-        let Err(place) = list.binary_search(&(kind, member)) else {
+        let Err(position) = list.binary_search(&(kind, member)) else {
             return false;
         };
-        list.insert(place, (kind, member));
+        list.insert(position, (kind, member));
         self.publish(&list);
         true
     }
 
-    /// Lowers an alarm; false if it was not raised.
-    pub(crate) fn lower(&self, member: u64, kind: i32) -> bool {
+    /// Deactivates an alarm. Returns false if it was not active.
+    pub(crate) fn clear(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
-        let Ok(place) = list.binary_search(&(kind, member)) else {
+        let Ok(position) = list.binary_search(&(kind, member)) else {
             return false;
         };
-        list.remove(place);
+        list.remove(position);
         self.publish(&list);
         true
     }
 
-    /// Puts these in the place of all that were raised: those of another database.
+    /// Replaces all alarms with those loaded from a database.
     pub(crate) fn replace(&self, alarms: &[AlarmMember]) {
         let mut all: Vec<(i32, u64)> = alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
         all.sort_unstable();
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_of_pairs() {
+    fn alarms_are_tracked_per_member_and_type() {
         let alarms = Alarms::new();
         assert!(alarms.raise(7, AlarmType::Nospace as i32));
         assert!(!alarms.raise(7, AlarmType::Nospace as i32));
@@ -108,8 +108,8 @@ mod tests {
         assert!(alarms.no_space() && alarms.corrupt());
         assert_eq!(alarms.list(AlarmType::None).len(), 2);
         assert_eq!(alarms.list(AlarmType::Corrupt)[0].member_id, 3);
-        assert!(!alarms.lower(8, AlarmType::Nospace as i32));
-        assert!(alarms.lower(7, AlarmType::Nospace as i32));
+        assert!(!alarms.clear(8, AlarmType::Nospace as i32));
+        assert!(alarms.clear(7, AlarmType::Nospace as i32));
         assert!(!alarms.no_space());
         assert!(alarms.is_raised(MemberId(3), AlarmType::Corrupt));
     }

@@ -13,27 +13,30 @@ use api::MemberId;
 
 use crate::cluster::Member;
 
-/// Between two attempts of a probe without a result.
+pub use crate::deprecated::removal::*;
+
+/// The delay before an inconclusive probe is repeated.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A member and one of its peer URLs.
 pub type Address = (MemberId, String);
 
-/// How the process at an address receives this member.
+/// How the process at a peer address responds to this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reception {
     Accepted,
-    /// It does not know this member, or is not the member that was meant.
+    /// It does not know this member, or is not the member that was expected there.
     Unknown,
+    /// It claims that this member was removed.
     Removed,
 }
 
-/// A request to the process at an address.
+/// What a probe finds out about the process at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum ProbeKind {
     /// Which member is it?
     Identity,
-    /// Does it answer a linearizable read?
+    /// Does it serve a linearizable read?
     Serves,
     /// Is its hash at this member's revision equal to this member's?
     HasAllData,
@@ -43,7 +46,8 @@ pub enum Question {
 pub struct Probe {
     pub address: Address,
     pub reception: Reception,
-    pub question: Question,
+    /// What to find out.
+    pub question: ProbeKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,9 +72,9 @@ pub enum Step {
 #[derive(Debug)]
 struct Observation {
     reception: Reception,
-    /// This member had had a leader when it was first received like this.
+    /// Whether this member had already had a leader when it first got this response.
     had_leader: bool,
-    /// The result of [`Question::Identity`].
+    /// The result of [`ProbeKind::Identity`].
     responder: Option<Option<MemberId>>,
     is_confirmed: bool,
     retry_at: Duration,
@@ -84,7 +88,7 @@ pub struct RemovalDetector {
 }
 
 impl RemovalDetector {
-    /// Records how this member was received. Returns whether that is news.
+    /// Records how a peer responded to this member. Returns whether that has changed.
     pub fn observe(&mut self, address: Address, reception: Reception, had_leader: bool) -> bool {
         let is_new = self.observations.get(&address).is_none_or(|last| last.reception != reception);
         if is_new {
@@ -128,19 +132,19 @@ impl RemovalDetector {
         }
         let unidentified = self.observations.iter().filter_map(|(address, observation)| {
             let is_open = observation.reception != Reception::Accepted && observation.responder.is_none();
-            is_open.then_some((address, observation, Question::Identity))
+            is_open.then_some((address, observation, ProbeKind::Identity))
         });
         let unverified = claims.iter().filter_map(|&(_, address, observation)| match observation.had_leader {
             _ if self.disproved.contains(&address.1) => None,
-            false => Some((address, observation, Question::Serves)),
-            true => (voters <= 2).then_some((address, observation, Question::HasAllData)),
+            false => Some((address, observation, ProbeKind::Serves)),
+            true => (voters <= 2).then_some((address, observation, ProbeKind::HasAllData)),
         });
         let mut wait = None;
         // The longest waiting goes first, so that an address that times out cannot starve the others.
         let mut open: Vec<_> = unidentified.chain(unverified).collect();
         open.sort_by_key(|(_, observation, _)| observation.retry_at);
         for (address, observation, question) in open {
-            if now < observation.retry_at || question == Question::HasAllData && has_leader {
+            if now < observation.retry_at || question == ProbeKind::HasAllData && has_leader {
                 wait = Some(RETRY_INTERVAL);
                 continue;
             }
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_behind_two_addresses_claims_once() {
+    fn one_process_at_two_addresses_counts_as_one_claim() {
         let member = |id: u64| Member {
             id,
             peer_urls: vec![format!("url{id}")],

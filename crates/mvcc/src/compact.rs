@@ -1,8 +1,8 @@
-//! The physical part of a compaction: deletes, slice by slice, what no reader can ask for any more.
+//! Physical compaction: deletes superseded revisions from the key index and the database, in slices.
 //!
-//! The compact revision itself is set by the log entry ([`crate::Writer::compact`]); this is the slow part behind it,
-//! on whatever thread the shell gives it. A crash in the middle loses nothing: `scheduledCompactRev` is in the database
-//! from the entry on, `finishedCompactRev` only with the last slice, and the next start goes on.
+//! Applying the Raft entry only sets the compact revision ([`crate::Writer::compact`]). The caller runs this slow part
+//! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
+//! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,33 +19,35 @@ use crate::range::Cursors;
 use crate::store::{Core, Store};
 use crate::usage::Sizes;
 
-/// Keys of the index looked at under one hold of its lock: apply waits for no longer.
+/// Keys compacted per acquisition of the index lock, which bounds how long the applier waits for it.
 const INDEX_SLICE_KEYS: usize = 500;
-/// Such slices in one step.
+/// Index slices per [`CompactJob::step`].
 const INDEX_SLICES: usize = 20;
 
-/// What a step of a compaction says.
+/// The result of [`CompactJob::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Call again, after a pause (`--compaction-sleep-interval`, 10 ms).
+    /// Call again after a pause (`--compaction-sleep-interval`, 10 ms by default).
     More,
-    /// Finished. The hash is remembered by the store if the compaction before it was complete.
+    /// The compaction is finished. The store keeps the hash if the previous compaction had finished when this one was
+    /// scheduled.
     Done(HashKv),
 }
 
-/// A compaction under way. Jobs run one after another, in the order in which they were made.
+/// A compaction in progress. The caller must run jobs one at a time, in the order of their creation.
 pub struct CompactJob {
     core: Arc<Core>,
     cursors: Arc<Cursors>,
     batch_limit: usize,
     revision: i64,
     previous: i64,
-    /// The compaction before this one was complete when this one was asked for, so that its hash means something.
-    remember: bool,
+    /// Whether the previous compaction had finished when this one was scheduled. Only then is the hash comparable
+    /// between members.
+    store_hash: bool,
     phase: Phase,
-    /// Entries deleted so far.
+    /// Records deleted so far.
     deleted: u64,
-    /// A key was found that exists at the revision.
+    /// Whether any key exists at `revision`.
     has_keys: bool,
 }
 
@@ -57,42 +59,45 @@ enum Phase {
 }
 
 impl CompactJob {
-    pub(crate) fn new(store: &Store, core: Arc<Core>, revision: i64, previous: i64, remember: bool) -> CompactJob {
+    pub(crate) fn new(store: &Store, core: Arc<Core>, revision: i64, previous: i64, store_hash: bool) -> CompactJob {
         CompactJob {
             core,
             cursors: store.inner.cursors.clone(),
             batch_limit: store.inner.options.compaction_batch.max(1),
             revision,
             previous,
-            remember,
+            store_hash,
             phase: Phase::Waiting,
             deleted: 0,
             has_keys: false,
         }
     }
 
-    /// The revision it compacts to.
+    /// The target revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Entries of the database deleted so far.
+    /// The number of database records deleted so far.
     pub fn deleted(&self) -> u64 {
         self.deleted
     }
 
-    /// Whether the next step looks at the index; the later ones look at the database.
+    /// Whether the next step compacts the key index. The database comes after it.
     pub fn is_in_index(&self) -> bool {
         matches!(self.phase, Phase::Waiting | Phase::Index(_))
     }
 
-    /// Looks at the next slice and hands the deletes of what nobody can see to the backend.
+    /// Compacts the next slice. In the database phase, this appends a batch of deletes to the backend.
     ///
     /// # Panics
-    /// If the entry that asked for it has not ended ([`crate::Writer::finish`]): its readers would lose what they look
-    /// at.
+    /// If called before [`crate::Writer::finish`] has published the compact revision, because readers could still need
+    /// the deleted revisions.
     pub fn step(&mut self) -> Result<Step, MvccError> {
-        assert!(self.core.compacted() >= self.revision, "compacts before the entry has ended");
+        assert!(
+            self.core.compacted() >= self.revision,
+            "compaction started before its revision was published"
+        );
         match std::mem::replace(&mut self.phase, Phase::Waiting) {
             Phase::Waiting => {
                 self.cursors.pin_before(self.revision);
@@ -114,7 +119,7 @@ impl CompactJob {
         self.phase = if done {
             let keep = compaction.into_kept();
             Phase::Database {
-                hash: Hasher::new(self.previous, self.revision, &keep).sum(),
+                hash: Hasher::new(self.previous, self.revision, &keep).value(),
                 keep,
                 from: Revision::default(),
             }
@@ -126,13 +131,13 @@ impl CompactJob {
     fn database_slice(&mut self, keep: KeepSet, from: Revision, hash: u32) -> Result<(), MvccError> {
         fail::point("compactAfterAcquiredBatchTxLock");
         let mut hasher = Hasher::new(self.previous, self.revision, &keep).resumed(hash);
-        let (mut seen, mut last, mut odd) = (0, None, None);
+        let (mut scanned, mut last, mut invalid_key) = (0, None, None);
         let mut deletes = Vec::new();
         let view = self.core.backend.view();
         let end = Revision::new(self.revision + 1, 0).to_key();
         view.scan(Bucket::Key, &from.to_key(), &end, &mut |key, value| {
             let Some(at) = RevisionKey::parse(key) else {
-                odd = Some(key.to_vec());
+                invalid_key = Some(key.to_vec());
                 return ControlFlow::Break(());
             };
             if keep.contains(at.revision) {
@@ -146,21 +151,21 @@ impl CompactJob {
             }
             hasher.add(at, key, value);
             last = Some(at.revision);
-            seen += 1;
-            if seen == self.batch_limit {
+            scanned += 1;
+            if scanned == self.batch_limit {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         })?;
-        if let Some(key) = odd {
+        if let Some(key) = invalid_key {
             return Err(MvccError::NotARevision(key));
         }
         self.deleted += deletes.len() as u64;
-        let hash = hasher.sum();
+        let hash = hasher.value();
         let mut batch = Batch::new();
         batch.delete_revisions(deletes);
-        match last.filter(|_| seen == self.batch_limit) {
+        match last.filter(|_| scanned == self.batch_limit) {
             Some(last) => {
                 fail::point("compactBeforeCommitBatch");
                 self.core.backend.append(batch);
@@ -185,8 +190,8 @@ impl CompactJob {
             revision: self.revision,
             compact_revision: self.previous,
         };
-        if self.remember {
-            self.core.hashes.remember(hash, self.has_keys);
+        if self.store_hash {
+            self.core.hashes.insert(hash, self.has_keys);
         }
         self.phase = Phase::Done(hash);
     }

@@ -1,15 +1,15 @@
-//! Sorting with Go's order among equal elements.
+//! A sort that orders equal elements exactly as Go's `sort.Sort` does.
 //!
-//! A range sorted by version, lease or revision often has ties, and etcd leaves their order to Go's `sort.Sort`, which
-//! is neither stable nor random: pattern-defeating quicksort with a seed taken from the length. Answers, and the bytes
-//! of a role's permissions, can only be the same with the same sequence of comparisons and swaps. So this is that
-//! algorithm (Orson Peters' pdqsort in the variant of Go 1.19 and newer), and nothing else should be sorted with it.
+//! A range sorted by version, lease or revision often has ties. etcd leaves their order to `sort.Sort`, which is
+//! unstable but deterministic: pattern-defeating quicksort, seeded with the length. Range responses and the encoding of
+//! a role's permissions match etcd's only with the same sequence of comparisons and swaps. This module is therefore
+//! that algorithm (Orson Peters' pdqsort, in the variant of Go 1.19 and later). Use it for nothing else.
 
-/// Up to this length, insertion sort (and so a stable one).
-const SHORT: usize = 12;
-/// From this length on the pivot is a median of medians, and nearly sorted runs are worth shifting.
-const LONG: usize = 50;
-/// Pairs out of order that are put right before a run no longer counts as nearly sorted.
+/// Runs up to this length use insertion sort, which is stable.
+const MAX_INSERTION_LEN: usize = 12;
+/// From this length on, the pivot is a median of three medians, and nearly sorted runs are worth shifting.
+const MIN_NINTHER_LEN: usize = 50;
+/// The maximum number of out-of-order pairs that `partial_insertion_sort` fixes.
 const MAX_SHIFTS: usize = 5;
 
 /// Sorts like Go's `sort.Sort` with this `Less`.
@@ -18,7 +18,7 @@ pub fn sort<T>(items: &mut [T], less: impl FnMut(&T, &T) -> bool) {
     if length <= 1 {
         return;
     }
-    Sorter { items, less }.quick(0, length, usize::BITS - length.leading_zeros());
+    Sorter { items, less }.pdqsort(0, length, usize::BITS - length.leading_zeros());
 }
 
 struct Sorter<'a, T, L> {
@@ -27,7 +27,7 @@ struct Sorter<'a, T, L> {
 }
 
 #[derive(PartialEq)]
-enum Looks {
+enum SortedHint {
     Ascending,
     Descending,
     Mixed,
@@ -42,52 +42,52 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         self.items.swap(a, b);
     }
 
-    /// Sorts `[from, to)`; `bad_pivots` more unbalanced partitions and it is heap sort's turn.
-    fn quick(&mut self, mut from: usize, mut to: usize, mut bad_pivots: u32) {
-        let (mut balanced, mut in_place) = (true, true);
+    /// Sorts `[from, to)`. Falls back to heapsort after `bad_pivots` more unbalanced partitions.
+    fn pdqsort(&mut self, mut from: usize, mut to: usize, mut bad_pivots: u32) {
+        let (mut balanced, mut partitioned) = (true, true);
         loop {
             let length = to - from;
-            if length <= SHORT {
-                return self.insertion(from, to);
+            if length <= MAX_INSERTION_LEN {
+                return self.insertion_sort(from, to);
             }
             if bad_pivots == 0 {
-                return self.heap(from, to);
+                return self.heap_sort(from, to);
             }
             if !balanced {
-                self.shuffle_some(from, length);
+                self.break_patterns(from, length);
                 bad_pivots -= 1;
             }
-            let (mut pivot, mut looks) = self.choose_pivot(from, to);
-            if looks == Looks::Descending {
+            let (mut pivot, mut hint) = self.choose_pivot(from, to);
+            if hint == SortedHint::Descending {
                 self.items[from..to].reverse();
                 pivot = (to - 1) - (pivot - from);
-                looks = Looks::Ascending;
+                hint = SortedHint::Ascending;
             }
-            if balanced && in_place && looks == Looks::Ascending && self.nearly_sorted(from, to) {
+            if balanced && partitioned && hint == SortedHint::Ascending && self.partial_insertion_sort(from, to) {
                 return;
             }
-            // What stands before is not above anything here. If it is not below the pivot either, the pivot is the
-            // least: put all its equals in front and go on with the rest.
+            // The element before `from` is at most every element here. If it is not less than the pivot, the pivot is
+            // the minimum: move its equals to the front, and continue with the rest.
             if from > 0 && !self.less(from - 1, pivot) {
-                from = self.split_equal(from, to, pivot);
+                from = self.partition_equal(from, to, pivot);
                 continue;
             }
-            let (middle, was_in_place) = self.split(from, to, pivot);
-            in_place = was_in_place;
+            let (middle, was_partitioned) = self.partition(from, to, pivot);
+            partitioned = was_partitioned;
             let (left, right) = (middle - from, to - middle);
             balanced = left.min(right) >= length / 8;
-            // The shorter side by recursion, so that the stack stays logarithmic.
+            // Recurse into the shorter side, so that the stack depth stays logarithmic.
             if left < right {
-                self.quick(from, middle, bad_pivots);
+                self.pdqsort(from, middle, bad_pivots);
                 from = middle + 1;
             } else {
-                self.quick(middle + 1, to, bad_pivots);
+                self.pdqsort(middle + 1, to, bad_pivots);
                 to = middle;
             }
         }
     }
 
-    fn insertion(&mut self, from: usize, to: usize) {
+    fn insertion_sort(&mut self, from: usize, to: usize) {
         for i in from + 1..to {
             let mut j = i;
             while j > from && self.less(j, j - 1) {
@@ -97,7 +97,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    fn heap(&mut self, from: usize, to: usize) {
+    fn heap_sort(&mut self, from: usize, to: usize) {
         let length = to - from;
         for root in (0..=(length - 1) / 2).rev() {
             self.sift_down(root, length, from);
@@ -125,10 +125,9 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    /// Moves elements until the two sides meet: those for which `left` holds stay left, those for which `right` holds
-    /// stay right. Gives the first index of the right part and whether no pair had to be swapped. The pivot waits at
-    /// `from`.
-    fn converge(
+    /// Partitions around the pivot at `from`: elements that satisfy `left` go left, and those that satisfy `right` go
+    /// right. Returns the first index of the right part, and whether no swap was needed.
+    fn partition_by(
         &mut self,
         from: usize,
         to: usize,
@@ -136,7 +135,7 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         right: fn(&mut Self, usize, usize) -> bool,
     ) -> (usize, bool) {
         let (mut i, mut j) = (from + 1, to - 1);
-        let mut untouched = true;
+        let mut no_swaps = true;
         loop {
             while i <= j && left(self, i, from) {
                 i += 1;
@@ -145,31 +144,33 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
                 j -= 1;
             }
             if i > j {
-                return (i, untouched);
+                return (i, no_swaps);
             }
             self.swap(i, j);
-            untouched = false;
+            no_swaps = false;
             i += 1;
             j -= 1;
         }
     }
 
-    /// Partitions into below the pivot, the pivot, and the rest; gives the pivot's place.
-    fn split(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
+    /// Partitions into the elements less than the pivot, the pivot, and the rest. Returns the pivot's index, and
+    /// whether the run was already partitioned.
+    fn partition(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
         self.swap(from, pivot);
-        let (right, untouched) = self.converge(from, to, |s, i, p| s.less(i, p), |s, j, p| !s.less(j, p));
+        let (right, no_swaps) = self.partition_by(from, to, |s, i, p| s.less(i, p), |s, j, p| !s.less(j, p));
         self.swap(right - 1, from);
-        (right - 1, untouched)
+        (right - 1, no_swaps)
     }
 
-    /// Partitions into equal to the pivot and above it (nothing here is below); gives the first index above.
-    fn split_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
+    /// Partitions into the elements equal to the pivot and the greater ones; none is less. Returns the index of the
+    /// first greater one.
+    fn partition_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
         self.swap(from, pivot);
-        self.converge(from, to, |s, i, p| !s.less(p, i), |s, j, p| s.less(p, j)).0
+        self.partition_by(from, to, |s, i, p| !s.less(p, i), |s, j, p| s.less(p, j)).0
     }
 
-    /// Puts a few neighbours right. True if that sorted everything.
-    fn nearly_sorted(&mut self, from: usize, to: usize) -> bool {
+    /// Fixes a few adjacent out-of-order pairs. Returns true if the run is then sorted.
+    fn partial_insertion_sort(&mut self, from: usize, to: usize) -> bool {
         let mut i = from + 1;
         for _ in 0..MAX_SHIFTS {
             while i < to && !self.less(i, i - 1) {
@@ -178,12 +179,12 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
             if i == to {
                 return true;
             }
-            if to - from < LONG {
+            if to - from < MIN_NINTHER_LEN {
                 return false;
             }
             self.swap(i, i - 1);
             if i - from >= 2 {
-                // Go runs this down to the start of the whole slice, not of the part; below the part nothing is
+                // As in Go, this runs to the start of the whole slice, not of the run. No element before the run is
                 // greater.
                 for j in (1..i).rev() {
                     if !self.less(j, j - 1) {
@@ -204,8 +205,8 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         false
     }
 
-    /// Breaks up patterns that make bad pivots, with chance seeded by the length.
-    fn shuffle_some(&mut self, from: usize, length: usize) {
+    /// Breaks up patterns that cause bad pivots, using a xorshift RNG seeded with the length.
+    fn break_patterns(&mut self, from: usize, length: usize) {
         let mut random = length as u64;
         let mask = (1u64 << (usize::BITS - length.leading_zeros())) - 1;
         let middle = from + (length / 4) * 2;
@@ -221,23 +222,23 @@ impl<T, L: FnMut(&T, &T) -> bool> Sorter<'_, T, L> {
         }
     }
 
-    fn choose_pivot(&mut self, from: usize, to: usize) -> (usize, Looks) {
+    fn choose_pivot(&mut self, from: usize, to: usize) -> (usize, SortedHint) {
         let length = to - from;
         let quarter = length / 4;
         let (mut i, mut j, mut k) = (from + quarter, from + quarter * 2, from + quarter * 3);
         let mut swaps = 0;
-        if length >= LONG {
+        if length >= MIN_NINTHER_LEN {
             i = self.median(i - 1, i, i + 1, &mut swaps);
             j = self.median(j - 1, j, j + 1, &mut swaps);
             k = self.median(k - 1, k, k + 1, &mut swaps);
         }
         j = self.median(i, j, k, &mut swaps);
-        let looks = match swaps {
-            0 => Looks::Ascending,
-            12 => Looks::Descending,
-            _ => Looks::Mixed,
+        let hint = match swaps {
+            0 => SortedHint::Ascending,
+            12 => SortedHint::Descending,
+            _ => SortedHint::Mixed,
         };
-        (j, looks)
+        (j, hint)
     }
 
     fn median(&mut self, mut a: usize, mut b: usize, mut c: usize, swaps: &mut u32) -> usize {

@@ -1,4 +1,5 @@
-//! Start: the index, the revision and the leases of keys from one pass over bucket `key`.
+//! Rebuilds the key index, the current revision and the lease attachments in one pass over the `key` bucket. Runs at
+//! startup and when a snapshot is installed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,56 +10,58 @@ use backend::{Backend, BackendError, Bucket, ReadView, RevisionKey, schema};
 use bytes::Bytes;
 
 use crate::MvccError;
-use crate::hash::Hashes;
+use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, Stored};
 use crate::kv::Kv;
 use crate::store::{Core, NEVER};
 use crate::usage::Usage;
 
-/// The revision of a store that nothing was ever written to.
+/// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// Entries that go into the index at a time, while their pages are still in the CPU's cache.
+/// Records are added to the index in batches of this size, while their pages are still in the CPU cache.
 const INDEX_BATCH: usize = 64;
 
-/// What a start finds.
+/// The state that was rebuilt from a database.
 pub(crate) struct Restored {
     pub core: Arc<Core>,
-    /// The newest compaction asked for, as bucket `meta` has it.
+    /// The `scheduledCompactRev` of the `meta` bucket.
     pub scheduled: Option<i64>,
-    pub unfinished: Option<Unfinished>,
+    pub unfinished: Option<UnfinishedCompaction>,
 }
 
-/// A compaction that was asked for and not finished.
-pub(crate) struct Unfinished {
+/// A compaction that was scheduled but not finished.
+pub(crate) struct UnfinishedCompaction {
     pub to: i64,
     /// The compact revision before it.
     pub previous: i64,
 }
 
-/// Reads a database. `attach` hears of every live key that has a lease, in no particular order.
+/// Loads a database. Calls `attach` for every live key that has a lease, in no particular order.
 pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) -> Result<Restored, MvccError> {
     let view = backend.view();
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
     let index = KeyIndex::new();
     let mut usage = Usage::default();
-    let newest = Entries::default().read_into(&backend, &view, &index, &mut usage, attach)?;
+    let newest = RecordLoader::default().read_into(&backend, &view, &index, &mut usage, attach)?;
 
     let previous = finished.unwrap_or(-1);
-    let unfinished = scheduled.filter(|to| *to > previous).map(|to| Unfinished { to, previous });
+    let unfinished = scheduled
+        .filter(|to| *to > previous)
+        .map(|to| UnfinishedCompaction { to, previous });
     let compacted = unfinished.as_ref().map_or(previous, |u| u.to);
-    // A compaction can be newer than the newest pair: a restore with a revision bump sets only the former.
+    // The compact revision can exceed the newest record's, because a restore with a revision bump sets only the former.
     let revision = newest.unwrap_or(FIRST_REVISION).max(previous).max(scheduled.unwrap_or(0));
     let core = Core {
-        // The index below is of this very file.
+        // The index describes this file, so the handle must not follow `Backend::replace`.
         backend: backend.pinned(),
         index,
         revision: AtomicI64::new(revision),
         compacted: AtomicI64::new(compacted),
         finished: AtomicI64::new(finished.unwrap_or(NEVER)),
         put_bytes: AtomicU64::new(0),
-        hashes: Hashes::default(),
+        hashes: CompactionHashes::default(),
         usage: usage.into(),
     };
     Ok(Restored {
@@ -68,13 +71,13 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     })
 }
 
-/// A revision of bucket `meta`.
+/// Reads a revision from the `meta` bucket.
 fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>, MvccError> {
     let Some(value) = view.get(Bucket::Meta, name)? else {
         return Ok(None);
     };
     match Revision::from_key(&value) {
-        Some((revision, _)) if is_possible(revision) => Ok(Some(revision.main)),
+        Some((revision, _)) if is_valid_revision(revision) => Ok(Some(revision.main)),
         _ => Err(MvccError::Backend(BackendError::Schema {
             bucket: Bucket::Meta.title(),
             key: name.escape_ascii().to_string(),
@@ -83,15 +86,15 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
     }
 }
 
-/// The entries of bucket `key` as the index wants them, taking note of the newest revision and of leases on the way.
+/// Converts the records of the `key` bucket for the index, and tracks the newest revision and the leases.
 #[derive(Default)]
-struct Entries<'v> {
+struct RecordLoader<'v> {
     newest: Option<Revision>,
-    /// The lease of each live key that has one. Most have none, so only those are kept.
+    /// The lease of each live key that has one.
     leases: HashMap<&'v [u8], i64>,
 }
 
-impl<'v> Entries<'v> {
+impl<'v> RecordLoader<'v> {
     fn read_into(
         mut self,
         backend: &Backend,
@@ -119,10 +122,10 @@ impl<'v> Entries<'v> {
 
     fn entry(&mut self, key: &'v [u8], value: &'v [u8]) -> Result<(&'v [u8], Revision, Stored, u32), MvccError> {
         let at = RevisionKey::parse(key)
-            .filter(|at| is_possible(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
+            .filter(|at| is_valid_revision(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
             .ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
         let kv = Kv::parse(value).map_err(|_| MvccError::MalformedAt(at))?;
-        if !at.tombstone && !is_plausible(&kv, at.revision.main) {
+        if !at.tombstone && !is_valid_pair(&kv, at.revision.main) {
             return Err(MvccError::MalformedAt(at));
         }
         self.newest = Some(at.revision);
@@ -144,12 +147,12 @@ impl<'v> Entries<'v> {
     }
 }
 
-/// No revision is negative, none comes near the end of numbers, and no transaction makes 2^31 changes.
-fn is_possible(revision: Revision) -> bool {
+/// Rejects revisions that no etcd writes: negative, close to overflow, or with a sub revision of 2^31 or more.
+fn is_valid_revision(revision: Revision) -> bool {
     (0..i64::MAX / 2).contains(&revision.main) && (0..1 << 31).contains(&revision.sub)
 }
 
-/// A key was made at this revision or before, and has not changed more often than anything can.
-fn is_plausible(kv: &Kv<'_>, main: i64) -> bool {
+/// Whether the key was created at or before `main`, and its version is neither negative nor close to overflow.
+fn is_valid_pair(kv: &Kv<'_>, main: i64) -> bool {
     (0..=main).contains(&kv.create_revision) && (0..i64::MAX / 2).contains(&kv.version)
 }

@@ -1,7 +1,7 @@
-//! Transactions: which branch is taken, whether everything in it may be done, and then doing it.
+//! Transactions: evaluates the compares, validates the chosen operations, and executes read-only transactions.
 //!
-//! All compares, those of nested transactions too, look at the state before the first change; then every op of the
-//! branches taken is checked; only then anything is changed. So a transaction has all of its effects or none.
+//! All compares, including those of nested transactions, see the state before the first change. Then every operation in
+//! the chosen branches is validated. Only after that does the writer change anything, so a transaction is atomic.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -16,30 +16,29 @@ use crate::index::{KeyRange, Until};
 use crate::range::{Reader, parse};
 use crate::{LeaseSink, MvccError};
 
-/// The branches that a transaction takes: its own, and those of the transactions nested in that branch, as a walk comes
-/// by them.
+/// The branches that a transaction takes: its own, then those of its nested transactions in depth-first order.
 #[derive(Default)]
 pub(crate) struct Path {
     pub succeeded: bool,
     nested: Vec<bool>,
-    /// How many compares it took.
+    /// The number of compares that were evaluated.
     pub compared: u64,
 }
 
 impl Path {
-    /// The branches of nested transactions, to be taken one by one on the way through.
-    pub fn nested(&self) -> Turns<'_> {
-        Turns(self.nested.iter())
+    /// The branches of the nested transactions, for one traversal.
+    pub fn nested(&self) -> Branches<'_> {
+        Branches(self.nested.iter())
     }
 }
 
-/// What is left of a [`Path`] on the way through a transaction.
-pub(crate) struct Turns<'p>(std::slice::Iter<'p, bool>);
+/// The branches of a [`Path`] that a traversal has not yet reached.
+pub(crate) struct Branches<'p>(std::slice::Iter<'p, bool>);
 
-impl Turns<'_> {
-    /// The branch of the nested transaction that comes next.
+impl Branches<'_> {
+    /// Whether the next nested transaction takes its success branch.
     pub fn take(&mut self) -> bool {
-        *self.0.next().expect("every nested transaction of the path has its branch")
+        *self.0.next().expect("the path has a branch for every nested transaction")
     }
 }
 
@@ -53,7 +52,7 @@ pub(crate) fn branch(request: &TxnRequest, succeeded: bool) -> impl Iterator<Ite
 pub(crate) fn flatten<'r>(
     request: &'r TxnRequest,
     succeeded: bool,
-    nested: &mut Turns<'_>,
+    nested: &mut Branches<'_>,
     into: &mut Vec<&'r Request>,
 ) {
     for op in branch(request, succeeded) {
@@ -67,72 +66,72 @@ pub(crate) fn flatten<'r>(
 /// Evaluates all compares on the state before the transaction.
 pub(crate) fn path(reader: &Reader<'_>, request: &TxnRequest) -> Result<Path, MvccError> {
     let mut path = Path::default();
-    path.succeeded = follow(reader, request, &mut path)?;
+    path.succeeded = choose_branch(reader, request, &mut path)?;
     Ok(path)
 }
 
-fn follow(reader: &Reader<'_>, request: &TxnRequest, path: &mut Path) -> Result<bool, MvccError> {
+fn choose_branch(reader: &Reader<'_>, request: &TxnRequest, path: &mut Path) -> Result<bool, MvccError> {
     let mut succeeded = true;
     for compare in &request.compare {
         path.compared += 1;
-        if !holds(reader, compare)? {
+        if !compare_holds(reader, compare)? {
             succeeded = false;
             break;
         }
     }
     for op in branch(request, succeeded) {
         if let Request::RequestTxn(txn) = op {
-            let place = path.nested.len();
+            let position = path.nested.len();
             path.nested.push(false);
-            path.nested[place] = txn.enter(|txn| follow(reader, txn, path))?;
+            path.nested[position] = txn.enter(|txn| choose_branch(reader, txn, path))?;
         }
     }
     Ok(succeeded)
 }
 
 /// Whether a compare holds for its key, or for every key of its range that exists.
-fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
+fn compare_holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccError> {
     let range = KeyRange::of(&compare.key, &compare.range_end);
     let target = CompareTarget::try_from(compare.target);
     let needs_pair = matches!(target, Ok(CompareTarget::Value | CompareTarget::Lease));
     let (mut any, mut all) = (false, true);
-    // Pairs are looked at afterwards: this is called under the index's lock.
+    // The callback runs under the index lock, so the pairs are fetched afterwards.
     let mut pairs = Vec::new();
     reader.index.revisions(range, reader.current, 0, &mut |at| {
         any = true;
         if needs_pair {
             pairs.push(at.modified);
         } else {
-            all = result(compare, number(compare, at.version, at.created, at.modified.main, 0));
+            all = satisfies(compare, compare_number(compare, at.version, at.created, at.modified.main, 0));
         }
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if !any {
-        // A key that does not exist has no value to compare, not even an empty one; its numbers are all 0.
-        return Ok(target != Ok(CompareTarget::Value) && result(compare, number(compare, 0, 0, 0, 0)));
+        // A missing key fails every value compare, even with an empty value. Its numeric fields are all 0.
+        return Ok(target != Ok(CompareTarget::Value) && satisfies(compare, compare_number(compare, 0, 0, 0, 0)));
     }
     for modified in pairs {
-        if !pair_holds(reader, compare, modified)? {
+        if !compare_holds_for_pair(reader, compare, modified)? {
             return Ok(false);
         }
     }
     Ok(all)
 }
 
-/// A compare of a value or a lease.
-fn pair_holds(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Result<bool, MvccError> {
+/// Evaluates a value or lease compare, which needs the stored pair.
+fn compare_holds_for_pair(reader: &Reader<'_>, compare: &Compare, modified: Revision) -> Result<bool, MvccError> {
     let stored = reader.value(modified)?;
     let kv = parse(modified, stored.as_slice())?;
     let order = match &compare.target_union {
-        _ if compare.target == CompareTarget::Lease as i32 => number(compare, 0, 0, 0, kv.lease),
+        _ if compare.target == CompareTarget::Lease as i32 => compare_number(compare, 0, 0, 0, kv.lease),
         Some(TargetUnion::Value(value)) => kv.value.cmp(value),
         _ => kv.value.cmp(&[]),
     };
-    Ok(result(compare, order))
+    Ok(satisfies(compare, order))
 }
 
-/// Compares the number a compare is about with the one it gives (0 if it gives one of another kind).
-fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i64) -> Ordering {
+/// Compares the target field with the operand. An operand of another type counts as 0.
+fn compare_number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i64) -> Ordering {
     let given = compare.target_union.as_ref();
     let (have, want) = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => (
@@ -163,47 +162,52 @@ fn number(compare: &Compare, version: i64, created: i64, modified: i64, lease: i
                 _ => 0,
             },
         ),
-        // A target from the future compares as equal.
+        // An unknown target compares as equal.
         Ok(CompareTarget::Value) | Err(_) => (0, 0),
     };
     have.cmp(&want)
 }
 
-fn result(compare: &Compare, order: Ordering) -> bool {
+fn satisfies(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),
         Ok(CompareResult::Greater) => order.is_gt(),
         Ok(CompareResult::Less) => order.is_lt(),
-        // A result from the future holds.
+        // An unknown operator always holds.
         Err(_) => true,
     }
 }
 
-/// Checks everything on the path before anything is changed.
+/// Validates all operations on the path, before anything is changed.
 pub(crate) fn check(
     reader: &Reader<'_>,
     request: &TxnRequest,
     path: &Path,
     leases: &dyn LeaseSink,
 ) -> Result<(), MvccError> {
-    Check {
+    Validator {
         reader,
         leases,
-        open_delete: None,
+        deleted_from: None,
     }
-    .all(request, path.succeeded, &mut path.nested())
+    .check_branch(request, path.succeeded, &mut path.nested())
 }
 
-struct Check<'c> {
+struct Validator<'c> {
     reader: &'c Reader<'c>,
     leases: &'c dyn LeaseSink,
-    /// The lowest key from which on an earlier op of the path deletes everything.
-    open_delete: Option<&'c [u8]>,
+    /// The lowest start key of the unbounded deletes so far on the path.
+    deleted_from: Option<&'c [u8]>,
 }
 
-impl<'c> Check<'c> {
-    fn all(&mut self, request: &'c TxnRequest, succeeded: bool, nested: &mut Turns<'_>) -> Result<(), MvccError> {
+impl<'c> Validator<'c> {
+    fn check_branch(
+        &mut self,
+        request: &'c TxnRequest,
+        succeeded: bool,
+        nested: &mut Branches<'_>,
+    ) -> Result<(), MvccError> {
         for op in branch(request, succeeded) {
             match op {
                 Request::RequestRange(range) => match range.revision {
@@ -212,31 +216,31 @@ impl<'c> Check<'c> {
                     revision if revision < self.reader.compacted => return Err(MvccError::Compacted),
                     _ => {}
                 },
-                Request::RequestPut(put) => self.put(put)?,
+                Request::RequestPut(put) => self.check_put(put)?,
                 Request::RequestDeleteRange(delete) => {
                     if KeyRange::of(&delete.key, &delete.range_end).until == Until::Unbounded {
                         let from = &delete.key[..];
-                        self.open_delete = Some(self.open_delete.map_or(from, |lowest| lowest.min(from)));
+                        self.deleted_from = Some(self.deleted_from.map_or(from, |lowest| lowest.min(from)));
                     }
                 }
                 Request::RequestTxn(txn) => {
                     let succeeded = nested.take();
-                    txn.enter(|txn| self.all(txn, succeeded, nested))?;
+                    txn.enter(|txn| self.check_branch(txn, succeeded, nested))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn put(&self, put: &PutRequest) -> Result<(), MvccError> {
-        if put.lease != 0 && !self.leases.exists(put.lease.into()) {
+    fn check_put(&self, check_put: &PutRequest) -> Result<(), MvccError> {
+        if check_put.lease != 0 && !self.leases.exists(check_put.lease.into()) {
             return Err(MvccError::LeaseNotFound);
         }
-        if put.ignore_value || put.ignore_lease {
-            // The request checks do not see that a delete without an end takes the key away first (Go etcd dies of it
-            // in the middle of the transaction).
-            let gone = self.open_delete.is_some_and(|from| put.key[..] >= *from);
-            if gone || self.reader.index.get(&put.key, self.reader.current).is_none() {
+        if check_put.ignore_value || check_put.ignore_lease {
+            // Request validation misses that an unbounded delete removes the key first. etcd crashes on this in the
+            // middle of the transaction.
+            let is_deleted = self.deleted_from.is_some_and(|from| check_put.key[..] >= *from);
+            if is_deleted || self.reader.index.get(&check_put.key, self.reader.current).is_none() {
                 return Err(MvccError::KeyNotFound);
             }
         }
@@ -244,14 +248,14 @@ impl<'c> Check<'c> {
     }
 }
 
-/// Answers a transaction that holds nothing but ranges.
+/// Executes a transaction that contains only ranges.
 pub(crate) fn read_only(reader: &Reader<'_>, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
     let path = path(reader, request)?;
     let mut responses = Vec::new();
     for op in branch(request, path.succeeded) {
         if let Request::RequestRange(range) = op {
-            let answer = reader.range(range)?.into_message()?;
-            responses.push(response(Response::ResponseRange(answer)));
+            let result = reader.range(range)?.into_message()?;
+            responses.push(response(Response::ResponseRange(result)));
         }
     }
     Ok(TxnResponse {
@@ -265,7 +269,7 @@ pub(crate) fn response(response: Response) -> ResponseOp {
     ResponseOp { response: Some(response) }
 }
 
-/// A header with nothing but its revision.
+/// A header with only the revision set.
 pub(crate) fn header(revision: i64) -> ResponseHeader {
     ResponseHeader {
         revision,

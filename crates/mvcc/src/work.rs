@@ -1,42 +1,42 @@
-//! What a request does to the keys, counted as etcd counts it.
+//! Operation counts for metrics, by etcd's rules.
 
-/// Operations on keys. A range that is deleted is one, however many keys it has; of the keys that go with their lease,
-/// each is one.
+/// The operations of a request. A DeleteRange counts once, however many keys it deletes. A lease revocation counts one
+/// delete per key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     pub ranges: u64,
     pub puts: u64,
     pub deletes: u64,
-    /// Groups of more than one of them.
+    /// Store transactions with more than one operation.
     pub txns: u64,
 }
 
-/// What has been done for the request under way.
+/// The counts of the request in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Doing {
+pub(crate) struct OpCounter {
     pub ranges: u64,
     pub puts: u64,
     pub deletes: u64,
-    /// Puts that need the pair before them: each is a range, too.
-    pub looks: u64,
-    /// What a transaction looks at before it begins to change something: a group of its own.
+    /// Puts that read the previous pair. Each also counts as a range.
+    pub prev_lookups: u64,
+    /// Reads of a Txn before its first change. They count as a separate store transaction.
     pub compared: u64,
 }
 
-impl Doing {
-    pub fn done(&mut self) -> Work {
-        let Doing {
+impl OpCounter {
+    pub fn take(&mut self) -> Work {
+        let OpCounter {
             ranges,
             puts,
             deletes,
-            looks,
+            prev_lookups,
             compared,
         } = std::mem::take(self);
         Work {
-            ranges: ranges + looks + compared,
+            ranges: ranges + prev_lookups + compared,
             puts,
             deletes,
-            txns: u64::from(ranges + looks + puts + deletes > 1) + u64::from(compared > 1),
+            txns: u64::from(ranges + prev_lookups + puts + deletes > 1) + u64::from(compared > 1),
         }
     }
 }

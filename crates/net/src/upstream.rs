@@ -1,6 +1,6 @@
-//! Connections to another etcd as its client: to the discovery service, and from the proxy to its cluster.
+//! Builds clients of an etcd cluster, for discovery and for the gRPC proxy.
 //!
-//! Adds this server's TLS (files read anew when they change) to the client library. Never chooses what is sent.
+//! Adds this crate's TLS, which reloads changed files, to the client library.
 
 use std::io;
 
@@ -10,10 +10,10 @@ use rustls::pki_types::ServerName;
 
 use crate::tls::{ClientTls, TlsError, TlsSettings, Trust};
 
-/// A client of these endpoints. With `tls`, those without a scheme are reached by it too.
+/// Creates a client of `endpoints`. If `tls` is set, endpoints without a scheme also use TLS.
 ///
 /// # Errors
-/// An endpoint that is none, or files that can't be used; in words for whoever gave them.
+/// There is no endpoint, an endpoint is invalid, or the TLS settings are unusable. The message is for the operator.
 pub fn client(
     endpoints: &[String],
     tls: Option<(TlsSettings, Trust)>,
@@ -39,7 +39,10 @@ pub fn client(
             Some(ServerName::try_from(name.to_owned()).map_err(|error| TlsError::File(format!("{name}: {error}")))?)
         }
     };
-    Ok(Client::with_connector(options, Reloading(ClientTls::new(settings, trust)?, name)))
+    Ok(Client::with_connector(
+        options,
+        ReloadingConnector(ClientTls::new(settings, trust)?, name),
+    ))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,10 +55,10 @@ pub enum UpstreamError {
     Tls(#[from] TlsError),
 }
 
-/// Makes each connection with what the files say then, to a server of this name if there is one.
-struct Reloading(ClientTls, Option<ServerName<'static>>);
+/// Connects with the current contents of the TLS files. The second field overrides the server name.
+struct ReloadingConnector(ClientTls, Option<ServerName<'static>>);
 
-impl Connector for Reloading {
+impl Connector for ReloadingConnector {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
         TlsConnector::new((*self.0.config()).clone(), self.1.clone()).connect(endpoint)
     }

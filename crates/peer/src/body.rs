@@ -1,4 +1,4 @@
-//! The bodies that go out and come in.
+//! HTTP bodies: outgoing ([`Body`]) and incoming ([`RequestBody`]).
 
 use std::future::Future;
 use std::io;
@@ -13,11 +13,11 @@ use tokio::time::Sleep;
 use crate::snapshot::Image;
 use crate::writer::StreamBody;
 
-/// What we send: an answer, a posted message, a stream, or a snapshot.
+/// An outgoing body: a response, a pipeline message, a stream or a snapshot.
 pub enum Body {
     Full(Option<Bytes>),
     Stream(Box<StreamBody>),
-    /// What goes before the image, and the image.
+    /// The framed MsgSnap (`head`), followed by the database image.
     Image {
         head: Option<Bytes>,
         image: Image,
@@ -58,51 +58,51 @@ impl http_body::Body for Body {
     }
 }
 
-type Inner = Pin<Box<dyn http_body::Body<Data = Bytes, Error = io::Error> + Send>>;
+type BoxBody = Pin<Box<dyn http_body::Body<Data = Bytes, Error = io::Error> + Send>>;
 
-/// What a peer sends us. It may be slow, but not silent: nothing for longer than the patience is an error.
+/// The body of a peer's request. The transfer may take any time, but fails if no data arrives within the idle timeout.
 pub struct RequestBody {
-    inner: Inner,
-    patience: Duration,
-    silence: Option<Pin<Box<Sleep>>>,
+    inner: BoxBody,
+    idle_timeout: Duration,
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
-    /// A body whose sender may be silent for `patience` at a time.
-    pub fn new<B>(body: B, patience: Duration) -> RequestBody
+    /// Wraps `body`, so that a read fails after `idle_timeout` without data.
+    pub fn new<B>(body: B, idle_timeout: Duration) -> RequestBody
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         RequestBody {
-            inner: Box::pin(Adapted(Box::pin(body))),
-            patience,
-            silence: None,
+            inner: Box::pin(IoErrorBody(Box::pin(body))),
+            idle_timeout,
+            idle_timer: None,
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     ///
     /// # Errors
-    /// When the connection breaks, or says nothing for too long.
+    /// The connection fails, or the idle timeout expires.
     pub async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// The whole body, unless it is longer than `limit` bytes.
+    /// Reads the entire body, up to `limit` bytes.
     ///
     /// # Errors
     /// As for [`RequestBody::chunk`]; [`io::ErrorKind::FileTooLarge`] beyond the limit.
     pub async fn read_all(mut self, limit: usize) -> io::Result<Bytes> {
-        let mut whole = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while let Some(chunk) = self.chunk().await {
             let chunk = chunk?;
-            if whole.len() + chunk.len() > limit {
+            if buffer.len() + chunk.len() > limit {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "http: request body too large"));
             }
-            whole.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        Ok(whole.freeze())
+        Ok(buffer.freeze())
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
@@ -111,15 +111,17 @@ impl RequestBody {
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Some(Ok(frame))) => {
-                    self.silence = None;
-                    // Trailers mean nothing here.
+                    self.idle_timer = None;
+                    // Trailers are ignored.
                     if let Ok(data) = frame.into_data() {
                         return Poll::Ready(Some(Ok(data)));
                     }
                 }
                 Poll::Pending => {
-                    let silence = self.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.patience)));
-                    ready!(silence.as_mut().poll(cx));
+                    let idle_timer = self
+                        .idle_timer
+                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.idle_timeout)));
+                    ready!(idle_timer.as_mut().poll(cx));
                     return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
                 }
             }
@@ -127,9 +129,9 @@ impl RequestBody {
     }
 }
 
-struct Adapted<B>(Pin<Box<B>>);
+struct IoErrorBody<B>(Pin<Box<B>>);
 
-impl<B> http_body::Body for Adapted<B>
+impl<B> http_body::Body for IoErrorBody<B>
 where
     B: http_body::Body<Data = Bytes>,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,

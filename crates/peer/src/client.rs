@@ -1,7 +1,7 @@
-//! Requests to peers over HTTP/1.1.
+//! The HTTP/1.1 client for requests to peers.
 //!
-//! Never follows a redirect and never sends twice what may have arrived: only a request that did not leave is tried on
-//! a new connection.
+//! It follows no redirects, and never resends a request that may have arrived. Only a request that was never sent is
+//! retried on a new connection.
 
 use std::io;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use crate::body::Body;
-use crate::connect::Deadlines;
-use crate::seam::{Connect, Io};
+use crate::deadlines::Deadlines;
+use crate::hooks::{Connect, Io};
 use crate::shared::Shared;
 use crate::url::PeerUrl;
 
-/// The longest answer to a posted message or a probe, in bytes.
-const ANSWER_LIMIT: usize = 64 * 1024;
+/// Maximum size in bytes of the response to a POST or a probe.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// How long a connection may be stuck.
+/// `read` and `write` limit the time without progress, not the total time. `None` disables the limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     pub dial: Duration,
     pub read: Option<Duration>,
     pub write: Option<Duration>,
@@ -33,78 +33,78 @@ pub(crate) struct Patience {
 pub(crate) async fn dial(
     connector: &dyn Connect,
     url: &PeerUrl,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> io::Result<Deadlines<Box<dyn Io>>> {
-    let dialled = tokio::time::timeout(patience.dial, connector.connect(url)).await;
+    let dialled = tokio::time::timeout(timeouts.dial, connector.connect(url)).await;
     let stream = dialled
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
-    Ok(Deadlines::new(stream, patience.read, patience.write))
+    Ok(Deadlines::new(stream, timeouts.read, timeouts.write))
 }
 
-/// The next bytes of an answer.
+/// Returns the next chunk of a response body.
 async fn next_chunk(body: &mut Incoming) -> Option<io::Result<Bytes>> {
     use http_body::Body as _;
     loop {
         let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *body).poll_frame(cx)).await?;
         match frame.map(|frame| frame.into_data()) {
             Ok(Ok(data)) => return Some(Ok(data)),
-            // Trailers.
+            // Trailers are ignored.
             Ok(Err(_)) => {}
             Err(error) => return Some(Err(io::Error::other(error))),
         }
     }
 }
 
-/// The whole of an answer, unless it is longer than `limit` bytes.
+/// Reads an entire response body, up to `limit` bytes.
 async fn read_all(mut body: Incoming, limit: usize) -> io::Result<Bytes> {
-    let mut whole = BytesMut::new();
+    let mut buffer = BytesMut::new();
     while let Some(chunk) = next_chunk(&mut body).await {
         let chunk = chunk?;
-        if whole.len() + chunk.len() > limit {
+        if buffer.len() + chunk.len() > limit {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the response is too large"));
         }
-        whole.extend_from_slice(&chunk);
+        buffer.extend_from_slice(&chunk);
     }
-    Ok(whole.freeze())
+    Ok(buffer.freeze())
 }
 
 pub(crate) fn host(url: &PeerUrl) -> HeaderValue {
     HeaderValue::from_str(url.address()).unwrap_or(HeaderValue::from_static("peer"))
 }
 
-/// A request's outline for this URL.
+/// Starts a request with the `Host` header of `url`.
 pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::request::Builder {
     Request::builder().method(method).uri(path).header("host", host(url))
 }
 
-/// Posts one request after another, keeping its connection between them.
-pub(crate) struct Poster {
+/// Sends one request at a time, and reuses its connection while the URL stays the same.
+pub(crate) struct HttpClient {
     shared: Arc<Shared>,
-    patience: Patience,
+    timeouts: Timeouts,
     pool: Option<(PeerUrl, Pool<Body>)>,
 }
 
-impl Poster {
-    pub fn new(shared: Arc<Shared>, patience: Patience) -> Poster {
-        Poster {
+impl HttpClient {
+    pub fn new(shared: Arc<Shared>, timeouts: Timeouts) -> HttpClient {
+        HttpClient {
             shared,
-            patience,
+            timeouts,
             pool: None,
         }
     }
 
-    /// Sends a request and reads the whole answer.
-    pub async fn ask(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
-        self.pool.take_if(|(held, _)| held != url);
+    /// Sends a request and reads the entire response.
+    pub async fn send(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
+        self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {
-            let (connector, to, patience) = (self.shared.connector.clone(), url.clone(), self.patience);
+            let (connector, to, timeouts) = (self.shared.connector.clone(), url.clone(), self.timeouts);
             let connect = move || {
                 let (connector, to) = (connector.clone(), to.clone());
-                async move { dial(&*connector, &to, patience).await }
+                async move { dial(&*connector, &to, timeouts).await }
             };
             (url.clone(), Pool::new(1, connect))
         });
         let (head, body) = pool.send(request).await?.into_parts();
-        Ok((head.status, read_all(body, ANSWER_LIMIT).await.map_err(Unanswered::Lost)?))
+        Ok((head.status, read_all(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
     }
 }

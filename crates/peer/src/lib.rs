@@ -1,23 +1,24 @@
-//! Traffic between members, as Go's rafthttp speaks it: streams, posted messages, snapshots, probes.
+//! The peer transport, compatible with etcd's rafthttp: streams, pipeline POSTs, snapshots and probes.
 //!
-//! MsgApp out, MsgAppResp back, and a quorum commits. Messages are dropped rather than waited for, and one slow peer
-//! never slows the others. Never looks into raft, the log or the database: messages go to a [`Host`], images come and
-//! go as bytes. Never makes TLS of its own: connections out come from a [`Connect`], those in are handed to
-//! [`Transport::serve`].
+//! Sending never blocks. A message is dropped if its queue is full, so one slow peer never delays the others. This
+//! crate does not access Raft state, the WAL or the database: it delivers messages to a [`Host`], and treats snapshot
+//! images as bytes. It does not set up TLS either: outgoing connections come from a [`Connect`], and the caller passes
+//! accepted ones to [`Transport::serve`].
 
 pub mod codec;
 
 mod body;
 mod client;
-mod connect;
+mod deadlines;
+mod deprecated;
+mod direct_write;
 mod handler;
-mod outlet;
+mod hooks;
 mod peers;
 mod pipeline;
 mod probe;
 mod reader;
 mod response;
-mod seam;
 mod serve;
 mod shared;
 mod snapshot;
@@ -27,13 +28,14 @@ mod url;
 mod version;
 mod writer;
 
+pub use crate::deprecated::root::*;
 pub use body::{Body, RequestBody};
-pub use pipeline::PIPELINE_QUEUE;
-pub use seam::{
-    BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, Pages, RECEIVE_QUEUE, Reception, Refusal,
-    Value,
+pub use hooks::{
+    BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, PeerEndpoints, RECEIVE_QUEUE, Refusal,
+    StreamVerdict, Value,
 };
-pub use shared::{Config, ConfigError, LIFE, Timing};
+pub use pipeline::PIPELINE_QUEUE;
+pub use shared::{Config, ConfigError, INCARNATION_HEADER, Timing};
 pub use snapshot::{Image, ImageReader, ImageWriter, SNAPSHOTS_IN_FLIGHT, image};
 pub use transport::Transport;
 pub use url::{PeerUrl, UrlError};

@@ -1,4 +1,4 @@
-//! Messages as single POSTs: for a peer without a stream, and for one that is not a peer yet.
+//! The pipeline: one POST per message, for peers without an open stream and for remotes.
 
 use std::io;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use tokio::sync::{
 };
 
 use crate::body::Body;
-use crate::client::{self, Patience, Poster, Unanswered};
+use crate::client::{self, HttpClient, Timeouts, Unanswered};
 use crate::codec::encode_message;
-use crate::reader::explain_refusal;
+use crate::reader::precondition_error;
 use crate::shared::{Shared, Task};
 use crate::status::Status;
-use crate::url::{PeerUrl, Urls};
+use crate::url::{PeerUrl, UrlPicker};
 
-/// Messages that wait to be posted.
+/// Capacity of a pipeline's queue, in messages.
 pub const PIPELINE_QUEUE: usize = 64;
-/// Posts under way at a time.
+/// Maximum POSTs in flight per pipeline.
 const WORKERS: usize = 4;
 
 pub(crate) struct Pipeline {
@@ -29,11 +29,10 @@ pub(crate) struct Pipeline {
     _workers: Vec<Task>,
 }
 
-/// Why a post failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PostError {
     #[error(transparent)]
-    Unanswered(#[from] Unanswered),
+    NoResponse(#[from] Unanswered),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -43,12 +42,12 @@ pub(crate) enum PostError {
 }
 
 impl Pipeline {
-    pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<Urls>, status: &Arc<Status>) -> Pipeline {
+    pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<UrlPicker>, status: &Arc<Status>) -> Pipeline {
         let (queue, queued) = mpsc::channel(PIPELINE_QUEUE);
         let queued = Arc::new(Mutex::new(queued));
         let worker = |_| {
             let timing = &shared.config.timing;
-            let patience = Patience {
+            let timeouts = Timeouts {
                 dial: timing.dial,
                 read: Some(timing.post_answer),
                 write: Some(timing.post_answer),
@@ -59,7 +58,7 @@ impl Pipeline {
                 urls: urls.clone(),
                 status: status.clone(),
                 queued: queued.clone(),
-                poster: Poster::new(shared.clone(), patience),
+                http_client: HttpClient::new(shared.clone(), timeouts),
             };
             Task::spawn(shared, worker.run())
         };
@@ -69,9 +68,9 @@ impl Pipeline {
         }
     }
 
-    /// Gives the message back when 64 wait already.
-    #[allow(clippy::result_large_err)] // it is what came in
-    pub fn offer(&self, message: Message) -> Result<(), Message> {
+    /// Returns the message if the queue is full.
+    #[allow(clippy::result_large_err)] // returns the argument to the caller
+    pub fn try_enqueue(&self, message: Message) -> Result<(), Message> {
         self.queue.try_send(message).map_err(|error| match error {
             TrySendError::Full(message) | TrySendError::Closed(message) => message,
         })
@@ -81,10 +80,10 @@ impl Pipeline {
 struct Worker {
     shared: Arc<Shared>,
     peer: MemberId,
-    urls: Arc<Urls>,
+    urls: Arc<UrlPicker>,
     status: Arc<Status>,
     queued: Arc<Mutex<mpsc::Receiver<Message>>>,
-    poster: Poster,
+    http_client: HttpClient,
 }
 
 impl Worker {
@@ -104,20 +103,21 @@ impl Worker {
         let is_snapshot = message.r#type() == MessageType::MsgSnap;
         let url = self.urls.pick();
         let posted = match post_request(&self.shared, &url, "/raft", "application/protobuf", Body::full(body)) {
-            Ok(request) => self.poster.ask(&url, request).await.map_err(PostError::from),
+            Ok(request) => self.http_client.send(&url, request).await.map_err(PostError::from),
             Err(error) => Err(error.into()),
         };
-        let judged = posted.and_then(|(status, body)| judge_answer(&self.shared, self.peer, &url, status, &body));
-        match judged {
+        let result =
+            posted.and_then(|(status, body)| check_post_response(&self.shared, self.peer, &url, status, &body));
+        match result {
             Ok(()) => {
                 self.status.activate();
                 self.shared.metrics.sent_bytes(self.peer, length);
             }
             Err(error) => {
-                self.urls.failed(&url);
+                self.urls.mark_failed(&url);
                 self.status.deactivate("pipeline", "write", &error.to_string());
                 match error {
-                    PostError::Unanswered(Unanswered::Unsent(_)) => self.shared.lost_unsent(self.peer, message),
+                    PostError::NoResponse(Unanswered::Unsent(_)) => self.shared.report_unsent(self.peer, message),
                     _ => self.shared.host.report_unreachable(self.peer),
                 }
                 self.shared.metrics.sent_failure(self.peer);
@@ -133,7 +133,7 @@ impl Worker {
     }
 }
 
-/// A POST with all that peers want to know of us.
+/// Builds a POST with the headers that identify this member.
 pub(crate) fn post_request(
     shared: &Shared,
     url: &PeerUrl,
@@ -147,8 +147,8 @@ pub(crate) fn post_request(
     Ok(request)
 }
 
-/// What an answer to a posted message or snapshot means. That this member was removed is told by streams alone.
-pub(crate) fn judge_answer(
+/// Checks the response to a message or snapshot POST. Only stream responses can report this member's removal.
+pub(crate) fn check_post_response(
     shared: &Shared,
     peer: MemberId,
     url: &PeerUrl,
@@ -157,7 +157,7 @@ pub(crate) fn judge_answer(
 ) -> Result<(), PostError> {
     match status {
         StatusCode::NO_CONTENT => Ok(()),
-        StatusCode::PRECONDITION_FAILED => Err(PostError::Precondition(explain_refusal(shared, peer, body))),
+        StatusCode::PRECONDITION_FAILED => Err(PostError::Precondition(precondition_error(shared, peer, body))),
         status => Err(PostError::Status {
             status,
             url: url.to_string(),

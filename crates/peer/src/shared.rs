@@ -1,4 +1,4 @@
-//! What every part of the transport knows: who we are, our limits of patience, the doors to the member around us.
+//! State shared by the transport's tasks: the member's identity, timeouts and hooks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,60 +12,61 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::seam::{Connect, Host, Level, Log, Metrics, Refusal, Value};
+use crate::hooks::{Connect, Host, Level, Log, Metrics, Refusal, Value};
 use crate::version::{self, MajorMinor};
 
-/// The header that tells one life of a member from another, in the answer to a posted MsgHup: two processes may take
-/// themselves for the same member, and an address may lead back to whoever asks. Go's answers have none.
-pub const LIFE: HeaderName = HeaderName::from_static("x-etcd-life");
+/// The header that identifies a process incarnation, in the response to a POSTed MsgHup. Two processes may claim the
+/// same member ID, and an address may lead back to the sender. etcd does not send it.
+pub const INCARNATION_HEADER: HeaderName = HeaderName::from_static("x-etcd-life");
 
-/// Between two lines that say the same of what comes with every heartbeat and every attempt.
-const REPETITION_PAUSE: Duration = Duration::from_secs(10);
+/// Minimum interval between repeats of a warning that every heartbeat or dial would trigger.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Who this member is.
+/// This member's identity and timeouts.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub id: MemberId,
     pub cluster: ClusterId,
-    /// Another number for each life of the member.
+    /// The incarnation: a number that differs for each start of the member.
     pub life: u64,
     /// The advertised peer URLs.
     pub urls: Vec<String>,
-    /// The version we state; [`api::SERVER_VERSION`] in the product.
+    /// The advertised server version; [`api::SERVER_VERSION`] in production.
     pub version: String,
-    /// The oldest cluster we take part in; [`api::MIN_CLUSTER_VERSION`] in the product.
+    /// The minimum cluster version that this member supports; [`api::MIN_CLUSTER_VERSION`] in production.
     pub min_cluster_version: String,
     pub timing: Timing,
 }
 
-/// How long and how often; the defaults are etcd's.
+/// Timeouts and intervals. The defaults follow etcd's.
 #[derive(Clone, Debug)]
 pub struct Timing {
-    /// To get a connection and its answer to a stream's request: one second and an election timeout.
+    /// The timeout for connecting, and again for the response to a stream request: one second plus the election
+    /// timeout.
     pub dial: Duration,
-    /// Between two attempts to open a stream.
+    /// The interval between attempts to open a stream.
     pub redial: Duration,
-    /// How long a stream, a sender of a request or an idle connection may be silent, and a write be stuck.
+    /// The idle timeout of streams, incoming requests and connections, which also limits a blocked write.
     pub silence: Duration,
-    /// Between two heartbeats on a stream.
+    /// The interval between link heartbeats on a stream.
     pub link_heartbeat: Duration,
-    /// How long a peer may take to answer a posted message.
+    /// The timeout for the response to a pipeline POST, and for a blocked write of any POST.
     pub post_answer: Duration,
-    /// How long a peer may take to store a snapshot that it has received in full.
+    /// The timeout for the response to a snapshot, from its last byte. The peer stores the image meanwhile.
     pub snapshot_answer: Duration,
-    /// Between two probes.
+    /// The interval between probes.
     pub probe: Duration,
 }
 
 impl Timing {
-    /// etcd's times for this election timeout.
+    /// The defaults for the given election timeout.
     pub fn for_election(timeout: Duration) -> Timing {
-        let silence = Duration::from_secs(5);
+        let idle_timeout = Duration::from_secs(5);
         Timing {
             dial: Duration::from_secs(1) + timeout,
             redial: Duration::from_millis(100),
-            silence,
-            link_heartbeat: silence / 3,
+            silence: idle_timeout,
+            link_heartbeat: idle_timeout / 3,
             post_answer: Duration::from_secs(30),
             snapshot_answer: Duration::from_secs(300),
             probe: Duration::from_secs(1),
@@ -79,7 +80,7 @@ impl Default for Timing {
     }
 }
 
-/// A configuration that cannot be stated to peers.
+/// A configuration that cannot be expressed in request headers.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("not a version: {0:?}")]
@@ -92,14 +93,15 @@ pub(crate) struct Shared {
     pub config: Config,
     pub version: MajorMinor,
     pub min_cluster_version: MajorMinor,
-    /// What every request to a peer says of us.
+    /// The headers that identify this member in stream requests and POSTs.
     pub headers: HeaderMap,
     pub host: Arc<dyn Host>,
     pub connector: Arc<dyn Connect>,
     pub metrics: Arc<dyn Metrics>,
     pub log: Arc<dyn Log>,
     pub runtime: Handle,
-    said: Mutex<HashMap<&'static str, Instant>>,
+    /// When each rate-limited warning was last logged.
+    last_warned: Mutex<HashMap<&'static str, Instant>>,
 }
 
 impl Shared {
@@ -128,7 +130,7 @@ impl Shared {
             metrics,
             log,
             runtime,
-            said: Mutex::default(),
+            last_warned: Mutex::default(),
         })
     }
 
@@ -136,7 +138,7 @@ impl Shared {
         self.config.id
     }
 
-    /// A line with our own id first, as etcd's are.
+    /// Logs with `local-member-id` as the first field, as etcd does.
     pub fn log(&self, level: Level, message: &str, fields: &[(&'static str, Value)]) {
         if !self.log.is_on(level) {
             return;
@@ -146,68 +148,68 @@ impl Shared {
         self.log.write(level, message, &all);
     }
 
-    /// A message to a peer is lost before any of it has left.
-    pub fn lost_unsent(&self, peer: MemberId, message: Message) {
+    /// Reports a message that was dropped before any of it was sent.
+    pub fn report_unsent(&self, peer: MemberId, message: Message) {
         self.host.report_unreachable(peer);
         if message.r#type() == MessageType::MsgProp {
             self.host.unsent(message);
         }
     }
 
-    /// Whether a message is for us and from somebody who may send it.
-    pub fn admit_message(&self, message: &Message) -> Result<(), Undelivered> {
+    /// Checks that the sender was not removed, and that the message is addressed to this member.
+    pub fn check_message(&self, message: &Message) -> Result<(), DeliveryError> {
         let (from, to) = (MemberId(message.from()), MemberId(message.to()));
         if self.host.is_removed(from) {
-            self.warn_seldom("rejected Raft message from removed member", &[("removed-member-id", from.into())]);
-            return Err(Undelivered::FromRemoved);
+            self.warn_rate_limited("rejected Raft message from removed member", &[("removed-member-id", from.into())]);
+            return Err(DeliveryError::FromRemoved);
         }
         if to != self.id() {
-            // Whoever only asks who is here does not name himself.
+            // An identity probe has no sender, and is expected to mismatch.
             if from.0 != 0 {
                 let fields = [("mismatch-member-id", to.into()), ("remote-peer-id", from.into())];
-                self.warn_seldom("rejected Raft message to mismatch member", &fields);
+                self.warn_rate_limited("rejected Raft message to mismatch member", &fields);
             }
-            return Err(Undelivered::NotForUs);
+            return Err(DeliveryError::WrongRecipient);
         }
         Ok(())
     }
 
-    /// Says this now and then, however often it happens.
-    pub fn warn_seldom(&self, message: &'static str, fields: &[(&'static str, Value)]) {
-        let mut said = self.said.lock();
-        if said.get(message).is_none_or(|last| last.elapsed() >= REPETITION_PAUSE) {
-            said.insert(message, Instant::now());
-            drop(said);
+    /// Logs a warning at most once per `WARNING_INTERVAL` for each `message`.
+    pub fn warn_rate_limited(&self, message: &'static str, fields: &[(&'static str, Value)]) {
+        let mut last_warned = self.last_warned.lock();
+        if last_warned.get(message).is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            last_warned.insert(message, Instant::now());
+            drop(last_warned);
             self.log(Level::Warn, message, fields);
         }
     }
 
-    /// Gives a message from the network to raft.
-    pub fn deliver(&self, message: Message) -> Result<(), Undelivered> {
-        self.admit_message(&message)?;
-        // What a member says to itself has no business on the network.
+    /// Passes a received message to the host.
+    pub fn deliver(&self, message: Message) -> Result<(), DeliveryError> {
+        self.check_message(&message)?;
+        // Raft's local message types are never valid from the network, and are dropped.
         use MessageType as T;
         match message.r#type() {
             T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => Ok(()),
             T::MsgStorageAppend | T::MsgStorageAppendResp | T::MsgStorageApply | T::MsgStorageApplyResp => Ok(()),
-            T::MsgProp => self.host.propose(message).map_err(Undelivered::Refused),
-            _ => self.host.process(message).map_err(Undelivered::Refused),
+            T::MsgProp => self.host.propose(message).map_err(DeliveryError::Refused),
+            _ => self.host.process(message).map_err(DeliveryError::Refused),
         }
     }
 }
 
-/// Why a message did not reach raft.
+/// Why a message did not reach Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Undelivered {
+pub(crate) enum DeliveryError {
     #[error("cannot process message from removed member")]
     FromRemoved,
     #[error("cannot process message to mismatch member")]
-    NotForUs,
+    WrongRecipient,
     #[error(transparent)]
     Refused(Refusal),
 }
 
-/// A task that ends when this is dropped.
+/// A spawned task that is aborted on drop.
 pub(crate) struct Task(JoinHandle<()>);
 
 impl Task {

@@ -1,6 +1,6 @@
-//! Peer URLs, and which of a peer's several is used.
+//! Peer URLs, and failover among the URLs of one peer.
 //!
-//! Never resolves a name; that is the connector's work.
+//! Name resolution is left to the connector.
 
 use std::fmt;
 
@@ -15,40 +15,41 @@ pub struct PeerUrl {
     address: String,
 }
 
-/// Text that is no peer URL.
+/// An invalid peer URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a peer URL: {0:?}")]
 pub struct UrlError(String);
 
 impl PeerUrl {
     /// # Errors
-    /// When the scheme is another one, or host and port are not both there.
+    /// The scheme is unsupported, or a TCP address is not `host:port`.
     pub fn parse(text: &str) -> Result<PeerUrl, UrlError> {
         let text = text.trim();
-        let wrong = || UrlError(text.to_owned());
-        let (scheme, address) = text.split_once("://").ok_or_else(wrong)?;
+        let invalid = || UrlError(text.to_owned());
+        let (scheme, address) = text.split_once("://").ok_or_else(invalid)?;
         let (secure, unix) = match scheme.to_ascii_lowercase().as_str() {
             "http" => (false, false),
             "https" => (true, false),
             "unix" => (false, true),
             "unixs" => (true, true),
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        // The user is for proxies that ask for one; members do not show it to each other.
+        // User information is for proxies that require it. Members do not send it to each other.
         let address = if unix {
             address
         } else {
             address.rsplit_once('@').map_or(address, |(_, address)| address)
         };
-        // What is written into requests (Host) must be visible ASCII.
+        // The address becomes the Host header, so it must be visible ASCII.
         if address.is_empty() || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(wrong());
+            return Err(invalid());
         }
         if !unix {
-            let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
-            let bare = host.starts_with('[') == host.ends_with(']') && (host.starts_with('[') || !host.contains(':'));
-            if host.contains(['/', '?', '#']) || !bare || port.parse::<u16>().is_err() {
-                return Err(wrong());
+            let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+            let is_valid_host =
+                host.starts_with('[') == host.ends_with(']') && (host.starts_with('[') || !host.contains(':'));
+            if host.contains(['/', '?', '#']) || !is_valid_host || port.parse::<u16>().is_err() {
+                return Err(invalid());
             }
         }
         Ok(PeerUrl {
@@ -59,12 +60,12 @@ impl PeerUrl {
         })
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         self.secure
     }
 
-    /// Whether it is a socket file.
+    /// Whether the address is a Unix socket.
     pub fn is_unix(&self) -> bool {
         self.unix
     }
@@ -74,7 +75,7 @@ impl PeerUrl {
         &self.address
     }
 
-    /// The name without the port, as TLS wants it.
+    /// The host without port or brackets, for use as the TLS server name.
     pub fn host(&self) -> &str {
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
@@ -87,10 +88,8 @@ impl fmt::Display for PeerUrl {
     }
 }
 
-/// Parses all or none.
-///
 /// # Errors
-/// The first text that is no peer URL, or that there is none at all.
+/// `texts` is empty, or has an invalid URL.
 pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
     if texts.is_empty() {
         return Err(UrlError(String::new()));
@@ -98,21 +97,21 @@ pub fn parse_all(texts: &[String]) -> Result<Vec<PeerUrl>, UrlError> {
     texts.iter().map(|text| PeerUrl::parse(text)).collect()
 }
 
-/// A peer's URLs. One is used until it fails; then the next, round and round.
-pub(crate) struct Urls {
+/// Picks one of a peer's URLs until it fails, then the next in round-robin order.
+pub(crate) struct UrlPicker {
     inner: Mutex<(Vec<PeerUrl>, usize)>,
 }
 
-impl Urls {
-    pub fn new(urls: Vec<PeerUrl>) -> Urls {
-        assert!(!urls.is_empty(), "a peer has an URL");
-        Urls {
+impl UrlPicker {
+    pub fn new(urls: Vec<PeerUrl>) -> UrlPicker {
+        assert!(!urls.is_empty(), "a peer needs at least one URL");
+        UrlPicker {
             inner: Mutex::new((urls, 0)),
         }
     }
 
     pub fn update(&self, urls: Vec<PeerUrl>) {
-        assert!(!urls.is_empty(), "a peer has an URL");
+        assert!(!urls.is_empty(), "a peer needs at least one URL");
         *self.inner.lock() = (urls, 0);
     }
 
@@ -121,8 +120,8 @@ impl Urls {
         inner.0[inner.1].clone()
     }
 
-    /// Moves on, unless somebody else has already.
-    pub fn failed(&self, url: &PeerUrl) {
+    /// Advances to the next URL, unless another task has already moved past `url`.
+    pub fn mark_failed(&self, url: &PeerUrl) {
         let mut inner = self.inner.lock();
         let (urls, picked) = &mut *inner;
         if urls[*picked] == *url {
@@ -131,8 +130,8 @@ impl Urls {
     }
 }
 
-/// All of them, with commas between.
-impl fmt::Display for Urls {
+/// Formats all URLs, separated by commas.
+impl fmt::Display for UrlPicker {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts: Vec<String> = self.inner.lock().0.iter().map(ToString::to_string).collect();
         out.write_str(&texts.join(","))
@@ -144,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_a_peer_url() {
+    fn parses_peer_urls() {
         for (text, address, host) in [
             ("http://127.0.0.1:2380", "127.0.0.1:2380", "127.0.0.1"),
             ("HTTPS://a.example:1", "a.example:1", "a.example"),
@@ -175,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_url_gives_way_once() {
+    fn repeated_failure_advances_picker_once() {
         let texts = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        let urls = Urls::new(parse_all(&texts).unwrap());
+        let urls = UrlPicker::new(parse_all(&texts).unwrap());
         let first = urls.pick();
         assert_eq!(first.address(), "a:1");
-        urls.failed(&first);
-        urls.failed(&first);
+        urls.mark_failed(&first);
+        urls.mark_failed(&first);
         assert_eq!(urls.pick().address(), "b:1");
-        urls.failed(&urls.pick());
+        urls.mark_failed(&urls.pick());
         assert_eq!(urls.pick().address(), "a:1");
     }
 }

@@ -1,7 +1,7 @@
-//! Our half of a stream: the body of the answer to a peer's GET, endless until the peer goes.
+//! The sending side of a stream: the response body of a peer's GET, which lasts until the peer disconnects.
 //!
-//! Messages queue up, within bounds; whatever is there when the connection can take more becomes one chunk, so that one
-//! write carries many frames. Who brings them writes them, if the connection rests, else its task does.
+//! Messages wait in a bounded queue, and are batched into one chunk whenever the connection is writable. The sending
+//! thread writes the chunk itself if the connection is idle. Otherwise the connection's task does.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::codec::{MsgAppEncoder, put_link_heartbeat, put_msgapp_heartbeat, put_stream_message};
-use crate::outlet::Outlet;
-use crate::seam::{Level, Value};
+use crate::direct_write::DirectWriter;
+use crate::hooks::{Level, Value};
 use crate::shared::Shared;
 use crate::status::Status;
 
-/// Messages that wait for a stream.
+/// Capacity of a stream's queue, in messages.
 pub const STREAM_QUEUE: usize = 4096;
-/// Messages after which a chunk goes out even if more wait.
+/// Maximum messages per chunk.
 const CHUNK_MESSAGES: usize = 2048;
-/// Bytes after which a chunk goes out even if more wait.
+/// A chunk takes no further message once it has this many bytes.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Who has messages more often than this leaves them to the connection's task, which writes more at a time.
-const REST: Duration = Duration::from_micros(300);
-/// A chunk's length as HTTP/1.1 has it, in as many digits as any takes.
-const CHUNK_HEAD: &[u8; 10] = b"00000000\r\n";
+/// Flushes at shorter intervals are left to the connection's task, which writes larger batches.
+const MIN_DIRECT_WRITE_INTERVAL: Duration = Duration::from_micros(300);
+/// A placeholder for an HTTP/1.1 chunk size line, wide enough for any chunk.
+const CHUNK_SIZE_LINE: &[u8; 10] = b"00000000\r\n";
 
-/// The two streams between two members, in each direction.
+/// The two streams that a member opens to each peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
     MsgApp,
@@ -40,7 +40,7 @@ pub enum StreamKind {
 }
 
 impl StreamKind {
-    /// As in the path.
+    /// The name in the URL path.
     pub fn path_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "msgapp",
@@ -48,7 +48,7 @@ impl StreamKind {
         }
     }
 
-    /// As in the log.
+    /// The name in log messages.
     pub fn log_name(self) -> &'static str {
         match self {
             StreamKind::MsgApp => "stream MsgApp v2",
@@ -57,29 +57,29 @@ impl StreamKind {
     }
 }
 
-/// A connection's stream, between those who have messages and the connection's task.
-struct Line {
+/// The state that sending threads share with the connection's task.
+struct SendQueue {
     queued: VecDeque<Message>,
-    /// Ends after what is queued.
+    /// The stream ends once `queued` is drained.
     closed: bool,
     /// The connection's task, while it waits for messages.
     task: Option<Waker>,
-    /// The way past the task.
-    outlet: Option<Outlet>,
-    /// Reused for what takes that way.
+    /// Bypasses the task. `None` if the connection does not support direct writes.
+    direct_writer: Option<DirectWriter>,
+    /// A reusable buffer for direct writes.
     chunk: BytesMut,
-    /// When somebody last had messages.
-    pushed: Instant,
+    /// The time of the last flush that had messages.
+    last_flush: Instant,
 }
 
-/// What the messages of one connection become.
+/// The frame encoder of one connection.
 struct Encoder {
     kind: StreamKind,
     msgapp: MsgAppEncoder,
 }
 
 impl Encoder {
-    /// Puts the messages, or as many as one chunk takes, behind what is there.
+    /// Moves messages from `queued` to the end of `out`, until the chunk is full.
     fn put(&mut self, queued: &mut VecDeque<Message>, out: &mut BytesMut) {
         let mut messages = 0;
         while messages < CHUNK_MESSAGES && out.len() < CHUNK_BYTES {
@@ -93,74 +93,80 @@ impl Encoder {
     }
 }
 
-/// A connection, as its peer's slot has it.
+/// An attached stream connection.
 struct Connection {
-    line: Mutex<Line>,
-    /// Belongs to the connection's task while it has something to write, else to who holds the line.
+    queue: Mutex<SendQueue>,
+    /// Used by the connection's task while it has data to write, otherwise by the holder of the `queue` lock.
     encoder: Mutex<Encoder>,
 }
 
-/// A message that a stream does not take.
-pub(crate) enum Unqueued {
+/// Returns the message that a stream could not queue.
+pub(crate) enum EnqueueError {
     Full(Message),
     /// There is no connection.
     Closed(Message),
 }
 
-/// The place where a peer's connection of one kind is attached.
-pub(crate) struct Slot {
+/// The outgoing stream of one kind to one peer (etcd's `streamWriter`). At most one connection is attached.
+pub(crate) struct StreamWriter {
     kind: StreamKind,
     attached: Mutex<Option<Arc<Connection>>>,
     detached: Notify,
 }
 
-impl Slot {
-    pub fn new(kind: StreamKind) -> Slot {
-        Slot {
+impl StreamWriter {
+    pub fn new(kind: StreamKind) -> StreamWriter {
+        StreamWriter {
             kind,
             attached: Mutex::new(None),
             detached: Notify::new(),
         }
     }
 
-    /// Queues the message if there is room for it. It leaves with the next [`Slot::push`].
-    #[allow(clippy::result_large_err)] // it is what came in
-    pub fn offer(&self, message: Message) -> Result<(), Unqueued> {
+    /// Queues a message, which is sent on the next [`StreamWriter::flush`].
+    #[allow(clippy::result_large_err)] // returns the argument to the caller
+    pub fn try_enqueue(&self, message: Message) -> Result<(), EnqueueError> {
         let attached = self.attached.lock();
         let Some(connection) = &*attached else {
-            return Err(Unqueued::Closed(message));
+            return Err(EnqueueError::Closed(message));
         };
-        let mut line = connection.line.lock();
-        if line.queued.len() >= STREAM_QUEUE {
-            return Err(Unqueued::Full(message));
+        let mut queue = connection.queue.lock();
+        if queue.queued.len() >= STREAM_QUEUE {
+            return Err(EnqueueError::Full(message));
         }
-        line.queued.push_back(message);
+        queue.queued.push_back(message);
         Ok(())
     }
 
-    /// Writes what is queued if the connection rests, else has its task do it.
-    pub fn push(&self, shared: &Shared, peer: MemberId) {
+    /// Writes the queued messages directly if the connection is idle. Otherwise wakes the connection's task.
+    pub fn flush(&self, shared: &Shared, peer: MemberId) {
         let Some(connection) = self.attached.lock().clone() else { return };
-        let mut line = connection.line.lock();
-        if line.queued.is_empty() {
+        let mut queue = connection.queue.lock();
+        if queue.queued.is_empty() {
             return;
         }
         let now = Instant::now();
-        let rests = now - std::mem::replace(&mut line.pushed, now) > REST && line.task.is_some();
-        // Only a fenced proposal is retried if it is written to a peer that has gone. The task checks for that first.
+        let write_directly =
+            now - std::mem::replace(&mut queue.last_flush, now) > MIN_DIRECT_WRITE_INTERVAL && queue.task.is_some();
+        // An unfenced proposal is not retried if it is written to a peer that has exited. Leave it to the task, which
+        // first checks for a closed connection.
         let is_unfenced = |message: &Message| message.r#type() == MessageType::MsgProp && message.term() == 0;
-        let rests = rests && !line.queued.iter().any(is_unfenced);
-        if let Some(outlet) = line.outlet.clone().filter(|outlet| rests && outlet.is_free()) {
-            let Line { queued, chunk, .. } = &mut *line;
-            chunk.extend_from_slice(CHUNK_HEAD);
+        let write_directly = write_directly && !queue.queued.iter().any(is_unfenced);
+        if let Some(direct_writer) = queue
+            .direct_writer
+            .clone()
+            .filter(|direct_writer| write_directly && direct_writer.is_idle())
+        {
+            let SendQueue { queued, chunk, .. } = &mut *queue;
+            chunk.extend_from_slice(CHUNK_SIZE_LINE);
             connection.encoder.lock().put(queued, chunk);
-            let length = chunk.len() - CHUNK_HEAD.len();
-            for (place, digit) in chunk[..CHUNK_HEAD.len() - 2].iter_mut().rev().enumerate() {
-                *digit = b"0123456789abcdef"[length >> (4 * place) & 15];
+            let length = chunk.len() - CHUNK_SIZE_LINE.len();
+            for (position, digit) in chunk[..CHUNK_SIZE_LINE.len() - 2].iter_mut().rev().enumerate() {
+                *digit = b"0123456789abcdef"[length >> (4 * position) & 15];
             }
             chunk.extend_from_slice(b"\r\n");
             shared.metrics.sent_bytes(peer, length as u64);
-            let is_written = outlet.write(chunk);
+            let is_written = direct_writer.write(chunk);
             chunk.clear();
             if chunk.capacity() > CHUNK_BYTES {
                 *chunk = BytesMut::new();
@@ -169,9 +175,9 @@ impl Slot {
                 return;
             }
         }
-        let task = line.task.take();
-        // It may run at once, and wants the line.
-        drop(line);
+        let task = queue.task.take();
+        // The task may run at once, and needs the lock.
+        drop(queue);
         if let Some(task) = task {
             task.wake();
         }
@@ -181,7 +187,7 @@ impl Slot {
         self.attached.lock().is_some()
     }
 
-    /// Waits until the peer has no connection here.
+    /// Waits until no connection is attached.
     pub async fn closed(&self) {
         loop {
             let detached = self.detached.notified();
@@ -192,39 +198,39 @@ impl Slot {
         }
     }
 
-    /// Ends the stream after what is queued.
+    /// Ends the stream once the queued messages are written.
     pub fn close(&self) {
         if let Some(connection) = self.attached.lock().take() {
-            close(&connection.line);
+            close(&connection.queue);
         }
     }
 
-    /// Makes the body for a new connection, which takes the place of an older one.
+    /// Attaches a new connection, closes any previous one, and returns the response body.
     pub fn attach(
-        self: &Arc<Slot>,
+        self: &Arc<StreamWriter>,
         shared: &Arc<Shared>,
         peer: MemberId,
         status: &Arc<Status>,
-        outlet: Option<Outlet>,
+        direct_writer: Option<DirectWriter>,
     ) -> StreamBody {
-        if let Some(outlet) = &outlet {
-            // The answer's head comes first.
-            outlet.hold();
+        if let Some(direct_writer) = &direct_writer {
+            // The response headers must be written first.
+            direct_writer.block_until_flush();
         }
-        let line = Line {
+        let queue = SendQueue {
             queued: VecDeque::new(),
             closed: false,
             task: None,
-            outlet: outlet.clone(),
+            direct_writer: direct_writer.clone(),
             chunk: BytesMut::new(),
-            pushed: Instant::now(),
+            last_flush: Instant::now(),
         };
         let encoder = Encoder {
             kind: self.kind,
             msgapp: MsgAppEncoder::default(),
         };
         let connection = Arc::new(Connection {
-            line: Mutex::new(line),
+            queue: Mutex::new(queue),
             encoder: Mutex::new(encoder),
         });
         let replaced = self.attached.lock().replace(connection.clone());
@@ -240,7 +246,7 @@ impl Slot {
         };
         shared.log(Level::Info, message, &fields);
         if let Some(replaced) = replaced {
-            close(&replaced.line);
+            close(&replaced.queue);
         }
         let period = shared.config.timing.link_heartbeat;
         let mut heartbeat = interval_at(Instant::now() + period, period);
@@ -249,15 +255,15 @@ impl Slot {
             shared: shared.clone(),
             peer,
             status: status.clone(),
-            slot: self.clone(),
+            writer: self.clone(),
             connection,
-            outlet,
-            taken: VecDeque::new(),
+            direct_writer,
+            batch: VecDeque::new(),
             heartbeat,
         }
     }
 
-    /// Takes this connection off, if it is still the one in use.
+    /// Detaches `connection`. Returns false if it was already replaced or closed.
     fn detach(&self, connection: &Arc<Connection>) -> bool {
         let mut attached = self.attached.lock();
         let current = attached.as_ref().is_some_and(|attached| Arc::ptr_eq(attached, connection));
@@ -269,56 +275,56 @@ impl Slot {
     }
 }
 
-fn close(line: &Mutex<Line>) {
+fn close(queue: &Mutex<SendQueue>) {
     let task = {
-        let mut line = line.lock();
-        line.closed = true;
-        line.task.take()
+        let mut queue = queue.lock();
+        queue.closed = true;
+        queue.task.take()
     };
     if let Some(task) = task {
         task.wake();
     }
 }
 
-/// One connection's stream.
+/// The response body of one stream connection.
 pub struct StreamBody {
     shared: Arc<Shared>,
     peer: MemberId,
     status: Arc<Status>,
-    slot: Arc<Slot>,
+    writer: Arc<StreamWriter>,
     connection: Arc<Connection>,
-    outlet: Option<Outlet>,
-    /// What is written next. Nobody waits for the line while it is encoded.
-    taken: VecDeque<Message>,
+    direct_writer: Option<DirectWriter>,
+    /// Messages taken from the queue, so that they can be encoded without holding its lock.
+    batch: VecDeque<Message>,
     heartbeat: Interval,
 }
 
 impl StreamBody {
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut out = BytesMut::new();
-        // Also on a busy stream: the peer's patience is with the connection, but its own link check is with us.
+        // Link heartbeats are sent at a fixed interval, even on a busy stream.
         if self.heartbeat.poll_tick(cx).is_ready() {
-            match self.slot.kind {
+            match self.writer.kind {
                 StreamKind::MsgApp => put_msgapp_heartbeat(&mut out),
                 StreamKind::Message => put_link_heartbeat(&mut out),
             }
         }
-        if self.taken.is_empty() {
-            let mut line = self.connection.line.lock();
-            std::mem::swap(&mut self.taken, &mut line.queued);
-            if self.taken.is_empty() && out.is_empty() {
-                if line.closed {
+        if self.batch.is_empty() {
+            let mut queue = self.connection.queue.lock();
+            std::mem::swap(&mut self.batch, &mut queue.queued);
+            if self.batch.is_empty() && out.is_empty() {
+                if queue.closed {
                     return Poll::Ready(None);
                 }
-                // The heartbeat's timer holds our waker, too: a tick that was ready has written.
-                line.task = Some(cx.waker().clone());
+                // `poll_tick` returned `Pending`, since `out` is empty, so the heartbeat timer has the waker too.
+                queue.task = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            line.task = None;
+            queue.task = None;
         }
-        self.connection.encoder.lock().put(&mut self.taken, &mut out);
-        if let Some(outlet) = &self.outlet {
-            outlet.hold();
+        self.connection.encoder.lock().put(&mut self.batch, &mut out);
+        if let Some(direct_writer) = &self.direct_writer {
+            direct_writer.block_until_flush();
         }
         self.shared.metrics.sent_bytes(self.peer, out.len() as u64);
         Poll::Ready(Some(out.freeze()))
@@ -326,20 +332,20 @@ impl StreamBody {
 }
 
 impl Drop for StreamBody {
-    /// The connection is gone: by the peer's or the network's doing, if it was still the one in use.
+    /// If the connection is still attached, the peer or the network closed it: reports that, and the unsent messages.
     fn drop(&mut self) {
-        if !self.slot.detach(&self.connection) {
+        if !self.writer.detach(&self.connection) {
             return;
         }
-        self.status.deactivate(self.slot.kind.log_name(), "write", "connection closed");
+        self.status.deactivate(self.writer.kind.log_name(), "write", "connection closed");
         let fields = [
-            ("stream-writer-type", Value::from(self.slot.kind.log_name())),
+            ("stream-writer-type", Value::from(self.writer.kind.log_name())),
             ("remote-peer-id", self.peer.into()),
         ];
         self.shared
             .log(Level::Warn, "lost TCP streaming connection with remote peer", &fields);
-        let queued = std::mem::take(&mut self.connection.line.lock().queued);
-        let unsent = self.taken.drain(..).chain(queued);
-        unsent.for_each(|message| self.shared.lost_unsent(self.peer, message));
+        let queued = std::mem::take(&mut self.connection.queue.lock().queued);
+        let unsent = self.batch.drain(..).chain(queued);
+        unsent.for_each(|message| self.shared.report_unsent(self.peer, message));
     }
 }

@@ -1,14 +1,14 @@
-//! `etcd gateway` and `etcd grpc-proxy`: their command lines, as data.
+//! The command and flag tables of `etcd gateway` and `etcd grpc-proxy`.
 
 use std::ffi::OsString;
 
 use compat::cobra::{Command, Flag, Kind, Values};
-use config::{Exit, complain, say};
+use config::{Exit, print_stderr, print_stdout};
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub type Run = fn(&Values) -> Exit;
 
-/// The commands of `etcd`; without one it is a server, whose flags are in `flags`.
+/// The subcommands of `etcd`. Without one, it runs a member, whose flags are defined in the `config` crate.
 pub static ETCD: Command<Run> = Command {
     whole_names: true,
     commands: &[
@@ -283,23 +283,23 @@ const PROXY: &[Flag] = &[
     ),
 ];
 
-/// Runs the command that the arguments (the process's own name first) name, to its end; `None` if they name none.
+/// Runs the subcommand in `arguments`, which start with the program name. Returns `None` if there is no subcommand.
 pub fn run(arguments: &[String]) -> Option<Exit> {
-    let words: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
-    let first = words.first()?;
+    let args: Vec<OsString> = arguments.iter().skip(1).map(OsString::from).collect();
+    let first = args.first()?;
     ETCD.commands.iter().find(|command| first == command.name())?;
-    let said = match ETCD.call(&words) {
+    let output = match ETCD.call(&args) {
         Ok(call) => return Some((call.run)(&call.flags)),
-        Err(said) => said,
+        Err(output) => output,
     };
-    say(&said.stdout);
-    complain(&said.stderr);
-    if !said.failed {
+    print_stdout(&output.stdout);
+    print_stderr(&output.stderr);
+    if !output.failed {
         return Some(Exit::OK);
     }
-    // As in etcd, the error stands below the usage once more, and no line ends there.
-    let error = said.stderr.lines().next().unwrap_or_default();
-    complain(error.trim_start_matches("Error: "));
+    // As in etcd, the error is repeated after the usage, without a trailing newline.
+    let error = output.stderr.lines().next().unwrap_or_default();
+    print_stderr(error.trim_start_matches("Error: "));
     Some(Exit::REFUSED)
 }
 
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_the_contracts() {
+    fn flags_match_the_contract() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/contract/etcd-subcommand-flags.tsv");
         let text = std::fs::read_to_string(path).unwrap();
         let wanted: Vec<Vec<&str>> = text.lines().skip(1).map(|line| line.split('\t').take(5).collect()).collect();

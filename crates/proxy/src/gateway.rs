@@ -1,7 +1,7 @@
-//! `etcd gateway start`: joins each connection to one of the cluster's members, byte by byte.
+//! `etcd gateway start`: a TCP proxy that forwards each connection to one member.
 //!
-//! Members that can't be reached are left out until they can be again. Never looks into what passes: TLS is between the
-//! two ends.
+//! An unreachable member is skipped until a periodic retry reaches it. The bytes are not inspected, so TLS is end to
+//! end.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -12,23 +12,23 @@ use std::time::Duration;
 use compat::cobra::Values;
 use compat::strconv::quote;
 use compat::url::split_host_port;
-use config::{Exit, arguments, say};
+use config::{Exit, arguments, print_stdout};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use net::accept::{self, Arrival, Listener, Places};
+use net::accept::{self, ConnectionLimiter, Incoming, Listener};
 use telemetry::log::{self, error_field, field};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::discover;
 
-/// Where etcd listens when an endpoint does not say.
+/// For endpoints without a port.
 const DEFAULT_PORT: &str = "2379";
-/// Tries of a member that does not answer end here, so that the next one is asked.
-const DIAL_LIMIT: Duration = Duration::from_secs(5);
-/// What `--retry-delay=0` means.
-const USUAL_DELAY: Duration = Duration::from_secs(5 * 60);
+/// After this, the next member is tried.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Used for `--retry-delay=0`.
+const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
-/// Runs the gateway until the process ends; an `Exit` is why it could not start.
+/// Runs the gateway until the process is killed. Returns only if startup fails.
 pub fn start(values: &Values) -> Exit {
     log::info("Running: ", &[field("args", arguments())]);
     let run = || {
@@ -37,9 +37,9 @@ pub fn start(values: &Values) -> Exit {
     };
     match run() {
         Ok(()) => Exit::OK,
-        // Where etcd says it, too.
-        Err(refusal) => {
-            say(&format!("{refusal}\n"));
+        // etcd also prints this to stdout.
+        Err(message) => {
+            print_stdout(&format!("{message}\n"));
             Exit::REFUSED
         }
     }
@@ -70,19 +70,19 @@ async fn serve(values: &Values) -> Result<(), String> {
         members,
         retry_delay: Some(values.duration("retry-delay").to_std())
             .filter(|delay| !delay.is_zero())
-            .unwrap_or(USUAL_DELAY),
-        turns: AtomicUsize::new(0),
+            .unwrap_or(FALLBACK_RETRY_DELAY),
+        picks: AtomicUsize::new(0),
     });
     let names: Vec<String> = gateway.members.iter().map(Member::address).collect();
     log::info("ready to proxy client requests", &[field("endpoints", names)]);
     if let Err(error) = host::notify_ready() {
         log::warn("failed to notify systemd for readiness", &[error_field(&error)]);
     }
-    tokio::spawn(gateway.clone().look_after_the_lost());
-    let hand_over = |arrival: Arrival| drop(tokio::spawn(gateway.clone().join(arrival)));
-    // It runs until the process ends, and leaves what its members can serve to them.
+    tokio::spawn(gateway.clone().reactivate_members());
+    let dispatch = |incoming: Incoming| drop(tokio::spawn(gateway.clone().forward(incoming)));
+    // The gateway has no graceful shutdown, and leaves connection limits to the members.
     let (_stop, never) = watch::channel(false);
-    accept::accept(listener, Places::new(u64::MAX), never, hand_over).await;
+    accept::accept(listener, ConnectionLimiter::new(u64::MAX), never, dispatch).await;
     Ok(())
 }
 
@@ -97,17 +97,17 @@ fn address(endpoint: &str) -> String {
     format!("{host}:{DEFAULT_PORT}")
 }
 
-/// Refuses names that nobody knows, and a gateway that would be its own member.
+/// Rejects hosts that do not resolve, and a member whose address is the gateway's own.
 async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String> {
     let (host, port) = split_host_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
-    let own = addresses(&host)
+    let listen_ips = resolve_ips(&host)
         .await
         .map_err(|_| format!("failed to resolve listen host: {host}"))?;
     for member in members {
-        let found = addresses(&member.host)
+        let found = resolve_ips(&member.host)
             .await
             .map_err(|_| format!("failed to resolve endpoint host: {}", member.host))?;
-        let same = found.iter().find(|address| own.contains(address));
+        let same = found.iter().find(|address| listen_ips.contains(address));
         if let Some(same) = same.filter(|_| member.port.to_string() == port) {
             let (name, port) = (member.address(), member.port);
             return Err(format!(
@@ -118,18 +118,18 @@ async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String>
     Ok(())
 }
 
-async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
+async fn resolve_ips(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(client::resolve(host, 0).await?.iter().map(SocketAddr::ip).collect())
 }
 
 struct Member {
     host: String,
     port: u16,
-    /// Lower ones are used first.
+    /// The SRV priority: lower values are preferred.
     priority: u16,
-    /// The share among those of one priority.
+    /// The SRV weight: the share of connections among members of equal priority.
     weight: u16,
-    lost: AtomicBool,
+    is_inactive: AtomicBool,
 }
 
 impl Member {
@@ -139,7 +139,7 @@ impl Member {
             port,
             priority,
             weight,
-            lost: AtomicBool::new(false),
+            is_inactive: AtomicBool::new(false),
         }
     }
 
@@ -151,7 +151,7 @@ impl Member {
 
     async fn dial(&self) -> io::Result<TcpStream> {
         let dialling = client::dial(&self.host, self.port);
-        let stream = tokio::time::timeout(DIAL_LIMIT, dialling).await;
+        let stream = tokio::time::timeout(DIAL_TIMEOUT, dialling).await;
         stream.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }
 }
@@ -159,21 +159,21 @@ impl Member {
 struct Gateway {
     members: Vec<Member>,
     retry_delay: Duration,
-    turns: AtomicUsize,
+    picks: AtomicUsize,
 }
 
 impl Gateway {
-    async fn join(self: Arc<Gateway>, arrival: Arrival) {
-        let Ok((mut client, _place)) = arrival.into_stream() else { return };
+    async fn forward(self: Arc<Gateway>, incoming: Incoming) {
+        let Ok((mut client, _slot)) = incoming.into_stream() else { return };
         while let Some(member) = self.pick() {
             match member.dial().await {
                 Ok(mut stream) => {
-                    // Either end may break: that is told to the other by closing.
+                    // If either side fails, closing the other reports it.
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
                     return;
                 }
                 Err(error) => {
-                    member.lost.store(true, Ordering::Relaxed);
+                    member.is_inactive.store(true, Ordering::Relaxed);
                     let fields = [
                         field("address", member.address()),
                         field("interval", self.retry_delay),
@@ -185,37 +185,38 @@ impl Gateway {
         }
     }
 
-    /// The member whose turn it is: among the reachable ones of the lowest priority, each as often as its weight says.
+    /// Chooses among the active members with the lowest priority value: by weight, or round-robin if all weights are
+    /// zero.
     fn pick(&self) -> Option<&Member> {
-        let reachable = || self.members.iter().filter(|member| !member.lost.load(Ordering::Relaxed));
+        let reachable = || self.members.iter().filter(|member| !member.is_inactive.load(Ordering::Relaxed));
         let best = reachable().map(|member| member.priority).min()?;
         let candidates: Vec<&Member> = reachable().filter(|member| member.priority == best).collect();
-        let turn = self.turns.fetch_add(1, Ordering::Relaxed);
+        let sequence = self.picks.fetch_add(1, Ordering::Relaxed);
         let total: usize = candidates.iter().map(|member| usize::from(member.weight)).sum();
         if total == 0 {
-            return Some(candidates[turn % candidates.len()]);
+            return Some(candidates[sequence % candidates.len()]);
         }
-        // Steps of the golden section spread the turns evenly over the weights, however few they are.
-        let mut place = ((turn as u32).wrapping_mul(0x9e37_79b9) as usize * total) >> 32;
+        // Fibonacci hashing spreads the picks evenly over the weights, even if there are few of them.
+        let mut offset = ((sequence as u32).wrapping_mul(0x9e37_79b9) as usize * total) >> 32;
         candidates.into_iter().find(|member| {
             let weight = usize::from(member.weight);
-            let here = place < weight;
-            place = place.saturating_sub(weight);
-            here
+            let is_chosen = offset < weight;
+            offset = offset.saturating_sub(weight);
+            is_chosen
         })
     }
 
-    async fn look_after_the_lost(self: Arc<Gateway>) {
+    async fn reactivate_members(self: Arc<Gateway>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
-            let lost = self.members.iter().filter(|member| member.lost.load(Ordering::Relaxed));
+            let inactive = self.members.iter().filter(|member| member.is_inactive.load(Ordering::Relaxed));
             let mut dials: FuturesUnordered<_> =
-                lost.map(|member| async move { (member, member.dial().await) }).collect();
+                inactive.map(|member| async move { (member, member.dial().await) }).collect();
             while let Some((member, dialled)) = dials.next().await {
                 let mut fields = vec![field("address", member.address())];
                 match dialled {
                     Ok(_) => {
-                        member.lost.store(false, Ordering::Relaxed);
+                        member.is_inactive.store(false, Ordering::Relaxed);
                         log::info("activated", &fields);
                     }
                     Err(error) => {
@@ -246,12 +247,12 @@ mod tests {
     }
 
     #[test]
-    fn turns_follow_priority_and_weight() {
+    fn picks_follow_priority_and_weight() {
         let member = |port, priority, weight| Member::new("h".to_owned(), port, (priority, weight));
         let gateway = |members| Gateway {
             members,
             retry_delay: Duration::ZERO,
-            turns: AtomicUsize::new(0),
+            picks: AtomicUsize::new(0),
         };
         let count = |gateway: &Gateway| {
             let mut counts = [0; 4];
@@ -262,11 +263,11 @@ mod tests {
         };
         let equal = gateway(vec![member(0, 0, 0), member(1, 0, 0), member(2, 1, 9)]);
         assert_eq!(count(&equal), [500, 500, 0, 0]);
-        equal.members[0].lost.store(true, Ordering::Relaxed);
+        equal.members[0].is_inactive.store(true, Ordering::Relaxed);
         assert_eq!(count(&equal), [0, 1000, 0, 0]);
-        equal.members[1].lost.store(true, Ordering::Relaxed);
+        equal.members[1].is_inactive.store(true, Ordering::Relaxed);
         assert_eq!(count(&equal), [0, 0, 1000, 0]);
-        equal.members[2].lost.store(true, Ordering::Relaxed);
+        equal.members[2].is_inactive.store(true, Ordering::Relaxed);
         assert!(equal.pick().is_none());
 
         let weighted = count(&gateway(vec![member(0, 0, 3), member(1, 0, 1), member(2, 0, 0)]));

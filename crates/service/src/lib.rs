@@ -1,10 +1,12 @@
 //! A running member: wires the state machines of `member` to threads, listeners and gRPC handlers.
 //!
-//! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `upkeep`; `threads`; `report`, `backup`;
+//! Modules depend only on those listed after them: `run`; `peers`, `grpc`, `background`; `threads`; `report`, `backup`;
 //! `node`; `tracing`, `peer_client`; `auth`; `queues`.
 
 pub mod auth;
+mod background;
 mod backup;
+mod deprecated;
 pub mod grpc;
 pub mod node;
 mod peer_client;
@@ -14,6 +16,5 @@ mod report;
 pub mod run;
 pub mod threads;
 mod tracing;
-mod upkeep;
 
-pub use upkeep::files::warn_of_open_files;
+pub use background::files::warn_of_open_files;

@@ -1,10 +1,12 @@
-//! Ways of recovery that simulated lives take seldom or never, and why.
+//! The recovery paths that simulation runs rarely or never reach, and why.
 
 use world::recovery::Way;
 
-/// `None`: some hundred lives have to take it.
-pub fn why_not(way: Way) -> Option<&'static str> {
-    Some(match way {
+pub use crate::deprecated::recovery::*;
+
+/// The reason why runs need not reach a recovery path, or `None` if a few hundred runs must reach it.
+pub fn exemption(path: Way) -> Option<&'static str> {
+    Some(match path {
         Way::VoterCorrected => "only databases of etcd 3.5 are wrong about that (`crates/member/tests/it/sets.rs`)",
         Way::LeaseMissing => "only databases of older etcds hold such keys",
         Way::FileShort => "only a file whose pages are smaller than those of the machine can end so",

@@ -1,4 +1,4 @@
-//! The files of a log and their names.
+//! Segment file names: parsing, listing, and selecting the segments to replay.
 
 use std::fmt;
 use std::path::Path;
@@ -6,9 +6,9 @@ use std::path::Path;
 use world::DynDisk;
 
 use crate::WalError;
-use crate::error::At;
+use crate::error::IoContext;
 
-/// The name of a segment: its number, and the raft index first expected in it.
+/// A segment's name: its sequence number, and the Raft index expected first in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     pub sequence: u64,
@@ -16,7 +16,7 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
-    /// Reads `{sequence:016x}-{index:016x}.wal`.
+    /// Parses `{sequence:016x}-{index:016x}.wal`.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
         Some(SegmentName {
@@ -32,16 +32,16 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// Sixteen lower-case hex digits.
+/// Parses exactly 16 lowercase hex digits.
 pub(crate) fn parse_hex16(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
 }
 
-/// The segments in a folder, oldest first. All other names are passed over.
+/// Lists the segments in a directory, oldest first. Other files are ignored.
 ///
 /// # Errors
-/// If the folder cannot be read.
+/// If the directory cannot be read.
 pub fn segments(disk: &DynDisk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let entries = disk.list(dir).at("list", dir)?;
     let mut names: Vec<SegmentName> = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).collect();
@@ -49,11 +49,10 @@ pub fn segments(disk: &DynDisk, dir: &Path) -> Result<Vec<SegmentName>, WalError
     Ok(names)
 }
 
-/// True if the folder holds a log: at least one name that ends in `.wal`, even a misnamed one. A folder that does not
-/// exist holds none.
+/// Whether the directory exists and holds a WAL. Any name that ends in `.wal` counts, even a malformed one.
 ///
 /// # Errors
-/// If the folder cannot be read.
+/// If the directory cannot be read.
 pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
     if !disk.exists(dir).at("look for", dir)? {
         return Ok(false);
@@ -62,17 +61,21 @@ pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
     Ok(entries.iter().any(|entry| entry.name.ends_with(".wal")))
 }
 
-/// The segments needed to read from a snapshot's index on: from the last whose index is not above it.
-pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
+/// Returns the segments needed to replay from `index`: the last one whose name is not above it, and all later ones.
+pub(crate) fn select_segments(
+    mut names: Vec<SegmentName>,
+    index: u64,
+    dir: &Path,
+) -> Result<Vec<SegmentName>, WalError> {
     let Some(first) = names.iter().rposition(|name| name.index <= index) else {
         return Err(WalError::FileNotFound {
             index,
             dir: dir.to_owned(),
         });
     };
-    let chosen = names.split_off(first);
-    for pair in chosen.windows(2) {
-        // As in etcd, checked only after a nonzero number.
+    let selected = names.split_off(first);
+    for pair in selected.windows(2) {
+        // As in etcd, a gap after sequence number 0 is not detected.
         if pair[0].sequence != 0 && Some(pair[1].sequence) != pair[0].sequence.checked_add(1) {
             return Err(WalError::NotContinuous {
                 before: pair[0].to_string(),
@@ -80,7 +83,7 @@ pub(crate) fn choose(mut names: Vec<SegmentName>, index: u64, dir: &Path) -> Res
             });
         }
     }
-    Ok(chosen)
+    Ok(selected)
 }
 
 #[cfg(test)]
@@ -88,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_strictly() {
+    fn segment_names_are_parsed_strictly() {
         let name = SegmentName { sequence: 2, index: 0xf0 };
         assert_eq!(name.to_string(), "0000000000000002-00000000000000f0.wal");
         assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
-        for odd in [
+        for invalid in [
             "",
             "0.tmp",
             "zz.txt",
@@ -100,7 +103,7 @@ mod tests {
             "0000000000000002-00000000000000F0.wal",
             "2-f0.wal",
         ] {
-            assert_eq!(SegmentName::parse(odd), None, "{odd}");
+            assert_eq!(SegmentName::parse(invalid), None, "{invalid}");
         }
     }
 
@@ -109,14 +112,14 @@ mod tests {
         let name = |sequence, index| SegmentName { sequence, index };
         let dir = Path::new("/wal");
         let names = vec![name(0, 0), name(1, 10), name(2, 20)];
-        assert_eq!(choose(names.clone(), 9, dir).unwrap(), names);
-        assert_eq!(choose(names.clone(), 10, dir).unwrap(), names[1..]);
-        assert_eq!(choose(names.clone(), 1000, dir).unwrap(), names[2..]);
+        assert_eq!(select_segments(names.clone(), 9, dir).unwrap(), names);
+        assert_eq!(select_segments(names.clone(), 10, dir).unwrap(), names[1..]);
+        assert_eq!(select_segments(names.clone(), 1000, dir).unwrap(), names[2..]);
         assert!(matches!(
-            choose(names[1..].to_vec(), 9, dir),
+            select_segments(names[1..].to_vec(), 9, dir),
             Err(WalError::FileNotFound { index: 9, .. })
         ));
-        let hole = vec![name(3, 10), name(5, 20)];
-        assert!(matches!(choose(hole, 12, dir), Err(WalError::NotContinuous { .. })));
+        let gap = vec![name(3, 10), name(5, 20)];
+        assert!(matches!(select_segments(gap, 12, dir), Err(WalError::NotContinuous { .. })));
     }
 }

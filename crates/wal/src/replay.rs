@@ -1,4 +1,4 @@
-//! From records to what raft starts with: metadata, hard state, entries. Reading only.
+//! Replays records into the state that Raft restarts from: metadata, hard state and entries. Never modifies a file.
 
 use std::path::Path;
 
@@ -11,18 +11,18 @@ use world::recovery::{Way, takes};
 
 use crate::WalError;
 use crate::codec::kind;
-use crate::names::{choose, segments};
+use crate::names::{segments, select_segments};
 use crate::overwritten::Overwritten;
 use crate::records::{Record, Records};
 
-/// What reading found, without changing anything.
+/// The result of a read-only replay.
 #[derive(Clone, Debug)]
 pub struct ReadOutcome {
     pub metadata: Option<Bytes>,
     pub hard_state: HardState,
-    /// Those with an index above the start's, without gap.
+    /// The consecutive entries after the start snapshot.
     pub entries: Vec<Entry>,
-    /// Whether the start snapshot has a record. Etcd insists on it when it only reads, and not when it goes on writing.
+    /// Whether the WAL has a record of the start snapshot. etcd requires one in read mode, but not in write mode.
     pub start_found: bool,
     pub end: End,
 }
@@ -32,18 +32,18 @@ pub struct ReadOutcome {
 pub struct End {
     /// The name of the last file read.
     pub file: String,
-    /// The end of its last good record.
+    /// The end of its last valid record.
     pub offset: u64,
-    /// `None`: a clean end. Else what is wrong there: the file ends inside a record, or a power cut tore it.
+    /// Describes the torn write at `offset`. `None` for a clean end.
     pub torn: Option<String>,
 }
 
-/// Reads a log without changing or locking anything. A torn end of the last segment is no error.
+/// Replays a WAL without modifying or locking it. A torn write in the last segment is not an error.
 ///
 /// # Errors
-/// Damage, and what the disk says; the text names file and offset.
+/// Corruption, with its file and offset, or an I/O error.
 pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<ReadOutcome, WalError> {
-    let names = choose(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
+    let names = select_segments(segments(disk, dir)?, start.index.unwrap_or(0), dir)?;
     let mut records = Records::open(disk, dir, &names)?;
     let mut replay = Replay::new(start);
     let torn = replay.run(&mut records)?;
@@ -61,8 +61,8 @@ pub fn read(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<ReadO
     })
 }
 
-/// The snapshot records of all segments, in file order, that raft may start from: those not above the last committed
-/// index. The last one is the disk snapshot that 3.7 starts from.
+/// Returns the snapshot records that Raft may restart from, in file order: those at or below the last commit index.
+/// etcd 3.7 starts from the last one.
 ///
 /// # Errors
 /// As [`read`]; also if there is no segment.
@@ -81,7 +81,7 @@ pub fn valid_snapshots(disk: &DynDisk, dir: &Path) -> Result<Vec<walpb::Snapshot
         match record.kind {
             kind::SNAPSHOT => snapshots.push(decode("a snapshot record", &record, &records)?),
             kind::HARD_STATE => {
-                commit = hard_state_of(&record, &records)?.commit.unwrap_or(0);
+                commit = decode_hard_state(&record, &records)?.commit.unwrap_or(0);
             }
             _ => {}
         }
@@ -94,7 +94,7 @@ pub fn valid_snapshots(disk: &DynDisk, dir: &Path) -> Result<Vec<walpb::Snapshot
     Ok(snapshots)
 }
 
-/// The next record. The second is set instead if the last segment ends torn.
+/// Returns the next record or, if the last segment ends in a torn write, its description.
 fn next_or_torn(records: &mut Records) -> Result<(Option<Record>, Option<String>), WalError> {
     match records.next() {
         Ok(record) => Ok((record, None)),
@@ -108,35 +108,39 @@ pub(crate) fn decode<M: Message + Default>(
     record: &Record,
     records: &Records,
 ) -> Result<M, WalError> {
-    M::decode(record.data.clone()).map_err(|error| rotten(what, error.to_string(), record, records))
+    M::decode(record.data.clone()).map_err(|error| undecodable(what, error.to_string(), record, records))
 }
 
-/// The entry of a record.
-pub(crate) fn entry_of(record: &Record, records: &Records) -> Result<Entry, WalError> {
+pub(crate) fn decode_entry(record: &Record, records: &Records) -> Result<Entry, WalError> {
     let mut entry: Entry = decode("an entry", record, records)?;
-    // 3.7 leaves out what is zero; whoever gets the entry from us may be a 3.5, which does not.
+    // etcd 3.7 omits zero fields. Restore them, because the entry may be sent to a 3.5 member, which always writes
+    // them.
     entry.index.get_or_insert(0);
     entry.term.get_or_insert(0);
     let kind = *entry.r#type.get_or_insert(0);
-    // The checksum does not cover a record's type: this may be a hard state whose type byte has rotted.
+    // The CRC does not cover the record type, so this may be a hard state with a corrupt type byte.
     if EntryType::try_from(kind).is_err() {
-        return Err(rotten("an entry", format!("there is no entry type {kind}"), record, records));
+        return Err(undecodable("an entry", format!("there is no entry type {kind}"), record, records));
     }
     if kind != EntryType::EntryNormal as i32 && entry.data.is_none() {
-        return Err(rotten("an entry", "a membership change without data".to_owned(), record, records));
+        return Err(undecodable(
+            "an entry",
+            "a membership change without data".to_owned(),
+            record,
+            records,
+        ));
     }
     Ok(entry)
 }
 
-/// The hard state of a record.
-pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardState, WalError> {
+pub(crate) fn decode_hard_state(record: &Record, records: &Records) -> Result<HardState, WalError> {
     let state: HardState = decode("a hard state", record, records)?;
-    // An entry whose type byte has rotted: it may have data, and the type of most is zero, where a hard state has its
-    // term.
+    // Detect an entry with a corrupt record type. It either has an extra data field, or decodes with term 0, because
+    // field 1 is the entry type and is usually zero.
     let is_entry =
         state.encoded_len() != record.data.len() || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
     if is_entry {
-        return Err(rotten(
+        return Err(undecodable(
             "a hard state",
             "the record holds another kind of data".to_owned(),
             record,
@@ -146,7 +150,7 @@ pub(crate) fn hard_state_of(record: &Record, records: &Records) -> Result<HardSt
     Ok(state)
 }
 
-fn rotten(what: &'static str, detail: String, record: &Record, records: &Records) -> WalError {
+fn undecodable(what: &'static str, detail: String, record: &Record, records: &Records) -> WalError {
     WalError::Undecodable {
         what,
         detail,
@@ -155,7 +159,7 @@ fn rotten(what: &'static str, detail: String, record: &Record, records: &Records
     }
 }
 
-/// Gathers what the records say, in file order.
+/// Accumulates the state that the records describe, in file order.
 pub(crate) struct Replay {
     start_index: u64,
     start_term: u64,
@@ -187,39 +191,39 @@ impl Replay {
         }
     }
 
-    /// Reads to the end; gives what is wrong with it if the last segment ends torn.
+    /// Replays all records. Returns a description of the torn write, if the last segment ends in one.
     pub(crate) fn run(&mut self, records: &mut Records) -> Result<Option<String>, WalError> {
         loop {
             match next_or_torn(records)? {
-                (Some(record), _) => self.feed(&record, records)?,
+                (Some(record), _) => self.apply_record(&record, records)?,
                 (None, torn) => return Ok(torn),
             }
         }
     }
 
-    fn feed(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
-        let here = || (records.file_name(record.file), record.offset);
+    fn apply_record(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
+        let location = || (records.file_name(record.file), record.offset);
         match record.kind {
             kind::CRC => {}
             kind if kind != kind::METADATA && self.metadata.is_none() => {
                 let detail = format!("found a record of type {kind} instead");
-                return Err(rotten("the WAL metadata", detail, record, records));
+                return Err(undecodable("the WAL metadata", detail, record, records));
             }
             kind::METADATA => match &self.metadata {
                 Some(first) if *first != record.data => {
-                    let (file, offset) = here();
+                    let (file, offset) = location();
                     return Err(WalError::MetadataConflict { file, offset });
                 }
                 _ => self.metadata = Some(record.data.clone()),
             },
-            kind::ENTRY => self.entry(record, records)?,
-            kind::HARD_STATE => self.hard_state = hard_state_of(record, records)?,
+            kind::ENTRY => self.apply_entry(record, records)?,
+            kind::HARD_STATE => self.hard_state = decode_hard_state(record, records)?,
             kind::SNAPSHOT => {
                 let snapshot: walpb::Snapshot = decode("a snapshot record", record, records)?;
                 let (index, term) = (snapshot.index.unwrap_or(0), snapshot.term.unwrap_or(0));
                 if index == self.start_index {
                     if term != self.start_term {
-                        let (file, offset) = here();
+                        let (file, offset) = location();
                         return Err(WalError::SnapshotMismatch {
                             index,
                             wanted: self.start_term,
@@ -229,7 +233,7 @@ impl Replay {
                         });
                     }
                     self.start_found = true;
-                    if self.term_at_start.take().is_some_and(|own| own != term) {
+                    if self.term_at_start.take().is_some_and(|entry_term| entry_term != term) {
                         // A leader's snapshot has replaced the history that these entries continue.
                         self.entries.clear();
                     }
@@ -237,19 +241,19 @@ impl Replay {
                 self.snapshots.push(snapshot);
             }
             kind => {
-                let (file, offset) = here();
+                let (file, offset) = location();
                 return Err(WalError::UnknownRecord { kind, file, offset });
             }
         }
         Ok(())
     }
 
-    /// An index already there is replaced, with everything after it: raft overwrote its tail.
-    fn entry(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
-        let entry = entry_of(record, records)?;
+    /// An entry at an existing index replaces that entry and all later ones, because Raft has overwritten them.
+    fn apply_entry(&mut self, record: &Record, records: &Records) -> Result<(), WalError> {
+        let entry = decode_entry(record, records)?;
         let (index, term) = (entry.index.unwrap_or(0), entry.term.unwrap_or(0));
         self.last_index = index;
-        self.overwritten.note(&entry);
+        self.overwritten.track(&entry);
         if index <= self.start_index {
             self.term_at_start = (index == self.start_index).then_some(term);
             self.entries.clear();

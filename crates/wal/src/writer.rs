@@ -1,7 +1,7 @@
-//! Appends records to the newest segment, syncs them, and goes on to the next segment.
+//! Appends records to the newest segment, syncs them, and rotates segments.
 //!
-//! Never reads the log (`records` and `replay` do), never decides when to sync (the log
-//! thread does), never retries: after one failed write or sync the file's content is unknown, so `Wal` is poisoned.
+//! The caller (the `log` thread) decides when to sync. After a failed write or sync the file's content is unknown, so
+//! `Wal` is poisoned and never retries.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,22 +13,22 @@ use world::recovery::{Way, takes};
 use world::{DiskFile, DynDisk, fail};
 
 use crate::codec::Encoder;
-use crate::error::At;
+use crate::error::IoContext;
 use crate::names::SegmentName;
 use crate::overwritten::Overwritten;
 use crate::segment::{PrepareJob, Prepared, prepare_sparse, tmp_path, write_zeros};
 use crate::{Options, WalError};
 
-/// How far ahead of the records a segment that was not filled by a [`PrepareJob`] is filled: few syncs then have
-/// metadata to write, and none has much to fill.
+/// How far to zero-fill ahead of the records in a segment that no [`PrepareJob`] has filled. Few syncs then have
+/// metadata to write, and none has many zeros to flush.
 const FILL_BYTES: u64 = 256 << 10;
 /// Zero-filling writes every byte twice, and saves each sync a journal commit of three blocks or more. It pays while
 /// the average sync is smaller than this.
 const SMALL_SYNC_BYTES: u64 = 8 << 10;
-/// About how many syncs that average covers.
+/// The approximate window of that moving average, in syncs.
 const AVERAGED_SYNCS: u64 = 64;
 
-/// What raft wants kept: entries first, then the hard state. An empty hard state is not written.
+/// The Raft state to persist. The entries are written first, then the hard state unless it is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WalBatch<'b> {
     pub entries: &'b [Entry],
@@ -41,17 +41,17 @@ pub(crate) struct Segment {
     pub(crate) file: Box<dyn DiskFile>,
 }
 
-/// Where the next segment stands.
-enum Next {
-    /// Not asked for yet.
+/// The state of the next segment's preallocation.
+enum NextSegment {
+    /// No job has been issued yet.
     Idle,
     Running,
     Ready(Prepared),
-    /// Not to be asked for again before the next cut.
+    /// No new job is issued until the next `cut`.
     Failed,
 }
 
-/// A log open for appending. Holds the locks of its segments.
+/// A WAL that is open for appending. It holds the locks on its segments.
 pub struct Wal {
     disk: DynDisk,
     dir: PathBuf,
@@ -59,26 +59,26 @@ pub struct Wal {
     metadata: Bytes,
     /// Oldest first; the last is written to.
     segments: VecDeque<Segment>,
-    /// The last one saved.
+    /// The last hard state appended.
     hard_state: HardState,
     last_index: u64,
     overwritten: Overwritten,
     encoder: Encoder,
-    /// In the newest segment: the end of the records, the end of the synced ones, the end of what exists on the disk.
+    /// Offsets in the newest segment: the ends of the written records, the synced records, and the zero-filled space.
     written_to: u64,
     synced_to: u64,
     filled_to: u64,
     is_allocated: bool,
     average_sync_bytes: u64,
     needs_sync: bool,
-    next: Next,
+    next: NextSegment,
     tmp_count: u64,
     total_bytes: u64,
     poisoned: bool,
 }
 
-/// Where appending goes on, as creating or opening found it.
-pub(crate) struct Tail {
+/// The state from which appending continues after a WAL is created or opened.
+pub(crate) struct AppendState {
     pub(crate) hard_state: HardState,
     pub(crate) last_index: u64,
     pub(crate) overwritten: Overwritten,
@@ -88,57 +88,57 @@ pub(crate) struct Tail {
 }
 
 impl Wal {
-    /// All that the segments hold has been synced.
-    pub(crate) fn assemble(
+    /// The content of `segments` must already be synced.
+    pub(crate) fn from_parts(
         disk: &DynDisk,
         dir: &Path,
         options: Options,
         metadata: Bytes,
         segments: Vec<Segment>,
-        tail: Tail,
+        state: AppendState,
     ) -> Wal {
-        assert!(!segments.is_empty(), "a log without a segment");
+        assert!(!segments.is_empty(), "a WAL needs at least one segment");
         Wal {
             disk: disk.clone(),
             dir: dir.to_owned(),
             options,
             metadata,
             segments: segments.into(),
-            hard_state: tail.hard_state,
-            last_index: tail.last_index,
-            overwritten: tail.overwritten,
-            encoder: Encoder::new(tail.crc),
-            written_to: tail.written_to,
-            synced_to: tail.written_to,
-            filled_to: tail.filled_to,
+            hard_state: state.hard_state,
+            last_index: state.last_index,
+            overwritten: state.overwritten,
+            encoder: Encoder::new(state.crc),
+            written_to: state.written_to,
+            synced_to: state.written_to,
+            filled_to: state.filled_to,
             is_allocated: false,
             average_sync_bytes: 0,
             needs_sync: false,
-            next: Next::Idle,
+            next: NextSegment::Idle,
             tmp_count: 0,
             total_bytes: 0,
             poisoned: false,
         }
     }
 
-    /// Writes a batch behind what is there; begins the next segment when this one is full. Not durable before
+    /// Appends a batch, and starts a new segment if the current one is full. The batch is not durable until
     /// [`Wal::sync`].
     ///
     /// # Errors
-    /// `Poisoned` after any earlier failure; else what the disk says, and the log is poisoned.
+    /// `Poisoned` after any earlier failure, or an I/O error, which poisons the WAL.
     pub fn append(&mut self, batch: &WalBatch<'_>) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         self.encoder.clear();
         for entry in batch.entries {
             self.encoder.entry(entry);
         }
         if let Some(last) = batch.entries.last() {
             self.last_index = last.index.unwrap_or(0);
-            self.overwritten.note(last);
+            self.overwritten.track(last);
             self.needs_sync = true;
         }
         if let Some(state) = batch.hard_state.filter(|state| !is_empty(state)) {
-            // A commit index alone can be found again; a term or a vote forgotten would be a second vote.
+            // Raft can relearn a commit index, but losing a term or vote could let the member vote twice.
             let before = &self.hard_state;
             self.needs_sync |= state.term.unwrap_or(0) != before.term.unwrap_or(0)
                 || state.vote.unwrap_or(0) != before.vote.unwrap_or(0);
@@ -147,37 +147,36 @@ impl Wal {
         }
         self.write_encoded()?;
         if self.written_to >= self.options.segment_bytes {
-            self.guarded(|wal| wal.cut(wal.last_index + 1, None))?;
+            self.poison_on_error(|wal| wal.cut(wal.last_index + 1, None))?;
         }
         Ok(())
     }
 
-    /// Whether something was appended since the last sync that nobody may be told of before a sync: entries, a term, a
-    /// vote.
+    /// Whether there are unsynced entries, or an unsynced term or vote. They must not be acknowledged before a sync.
     pub fn needs_sync(&self) -> bool {
         self.needs_sync
     }
 
-    /// Syncs all that `append` wrote. After `Ok` it survives a power cut.
+    /// Syncs everything that `append` wrote. After `Ok`, it survives a power loss.
     ///
     /// # Errors
     /// As [`Wal::append`].
     pub fn sync(&mut self) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if self.written_to > self.synced_to {
             // Capped, so that one large value among small ones does not end the zero-filling.
             let bytes = (self.written_to - self.synced_to).min(8 * SMALL_SYNC_BYTES);
             self.average_sync_bytes = (self.average_sync_bytes * (AVERAGED_SYNCS - 1) + bytes) / AVERAGED_SYNCS;
         }
-        self.guarded(Wal::sync_tail)
+        self.poison_on_error(Wal::sync_tail)
     }
 
-    /// Records that there is a disk snapshot, and syncs. Its `.snap` file and the database must be durable before.
+    /// Appends and syncs a snapshot record. The `.snap` file and the database must already be durable.
     ///
     /// # Errors
-    /// As [`Wal::append`]; also if the ConfState is missing (only index 0 goes without).
+    /// As [`Wal::append`], or `SnapshotWithoutConfState` if a snapshot above index 0 has no `ConfState`.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         let index = snapshot.index.unwrap_or(0);
         if index > 0 && snapshot.conf_state.is_none() {
             return Err(WalError::SnapshotWithoutConfState { index });
@@ -189,7 +188,7 @@ impl Wal {
         self.encoder.snapshot(snapshot);
         self.write_encoded()?;
         self.last_index = self.last_index.max(index);
-        self.guarded(Wal::sync_tail)
+        self.poison_on_error(Wal::sync_tail)
     }
 
     /// As [`Wal::save_snapshot`], for a leader's snapshot, which replaces all entries.
@@ -197,7 +196,7 @@ impl Wal {
     /// # Errors
     /// As [`Wal::save_snapshot`].
     pub fn save_received_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if self.overwritten.has_records_above(snapshot.index()) {
             self.hide_overwritten(snapshot.index(), None)?;
         }
@@ -208,24 +207,26 @@ impl Wal {
     /// earlier segment is needed for the entry at that index, so a valid one is `repeated` there.
     fn hide_overwritten(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         takes(Way::OverwrittenHidden);
-        self.guarded(|wal| wal.cut(index, repeated))?;
+        self.poison_on_error(|wal| wal.cut(index, repeated))?;
         self.overwritten = Overwritten::default();
         Ok(())
     }
 
-    /// Lets go of the locks of segments not needed to read from this index on, so that they may be purged.
+    /// Unlocks the segments that a replay from `index` does not need, so that they can be purged.
     pub fn release_locks_to(&mut self, index: u64) {
         let first_above = self.segments.iter().position(|segment| segment.name.index >= index);
         let keep_from = first_above.unwrap_or(self.segments.len()).saturating_sub(1);
         self.segments.drain(..keep_from);
     }
 
-    /// A job for another thread, once half of the newest segment is used and no next one is there or being made.
+    /// Returns a job that preallocates the next segment, once the current one is half full. The caller runs it on
+    /// another thread, and passes the result to [`Wal::prepared`]. At most one job is outstanding.
     pub fn segment_to_prepare(&mut self) -> Option<PrepareJob> {
-        if self.poisoned || !matches!(self.next, Next::Idle) || self.written_to < self.options.segment_bytes / 2 {
+        if self.poisoned || !matches!(self.next, NextSegment::Idle) || self.written_to < self.options.segment_bytes / 2
+        {
             return None;
         }
-        self.next = Next::Running;
+        self.next = NextSegment::Running;
         Some(PrepareJob {
             path: self.next_tmp_path(),
             bytes: self.options.segment_bytes,
@@ -233,18 +234,18 @@ impl Wal {
         })
     }
 
-    /// Takes what became of the job. A failure is not the log's: it makes its next segment itself then.
+    /// Accepts the result of a [`PrepareJob`]. After a failure, the WAL creates the next segment itself.
     pub fn prepared(&mut self, segment: Result<Prepared, WalError>) {
-        self.next = segment.map_or(Next::Failed, Next::Ready);
+        self.next = segment.map_or(NextSegment::Failed, NextSegment::Ready);
     }
 
-    /// A clean stop: syncs, and removes the segment prepared.
+    /// Syncs the WAL, and removes an unused preallocated segment.
     ///
     /// # Errors
     /// As [`Wal::append`].
     pub fn close(mut self) -> Result<(), WalError> {
         self.sync()?;
-        if let Next::Ready(prepared) = std::mem::replace(&mut self.next, Next::Idle) {
+        if let NextSegment::Ready(prepared) = std::mem::replace(&mut self.next, NextSegment::Idle) {
             self.disk.remove_file(&prepared.path).at("remove", &prepared.path)?;
         }
         Ok(())
@@ -270,22 +271,21 @@ impl Wal {
         self.total_bytes
     }
 
-    fn alive(&self) -> Result<(), WalError> {
+    fn check_not_poisoned(&self) -> Result<(), WalError> {
         if self.poisoned {
             return Err(WalError::Poisoned { dir: self.dir.clone() });
         }
         Ok(())
     }
 
-    /// Poisons the log if the step fails.
-    fn guarded(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
+    fn poison_on_error(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
         let result = step(self);
         self.poisoned |= result.is_err();
         result
     }
 
     fn tail(&self) -> &Segment {
-        self.segments.back().expect("a log has a segment")
+        self.segments.back().expect("a WAL has at least one segment")
     }
 
     fn path_of(&self, segment: &Segment) -> PathBuf {
@@ -293,7 +293,7 @@ impl Wal {
     }
 
     fn write_encoded(&mut self) -> Result<(), WalError> {
-        self.guarded(|wal| {
+        self.poison_on_error(|wal| {
             let bytes = wal.encoder.bytes();
             if bytes.is_empty() {
                 return Ok(());
@@ -359,13 +359,13 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on to the next segment. The full one is cut to its records and synced first, the new one is complete and
-    /// synced before it gets its name, and its name is durable before anything more is written: so only the last
-    /// segment ever ends torn.
+    /// Starts a new segment. The old one is truncated to its records and synced first. The new one is synced before its
+    /// rename, and the rename is durable before any further write. Only the last segment can therefore end in a torn
+    /// write.
     fn cut(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
         let tail = self.tail();
         tail.file.set_len(self.written_to).at("cut", &self.path_of(tail))?;
-        self.synced_to = 0; // the new length too is to be synced, even if no record is
+        self.synced_to = 0; // Forces a sync of the new length, even without new records.
         self.sync_tail()?;
 
         let name = SegmentName {
@@ -401,21 +401,21 @@ impl Wal {
     }
 
     fn take_prepared(&mut self) -> Result<Prepared, WalError> {
-        let path = match std::mem::replace(&mut self.next, Next::Idle) {
-            Next::Ready(prepared) => return Ok(prepared),
-            // Still being made, for a later cut. However many come before, they take the other number, which each of
-            // them leaves free.
-            Next::Running => {
-                self.next = Next::Running;
+        let path = match std::mem::replace(&mut self.next, NextSegment::Idle) {
+            NextSegment::Ready(prepared) => return Ok(prepared),
+            // The job's segment will serve a later cut. Until then, every cut uses the other temporary name, which its
+            // rename frees again.
+            NextSegment::Running => {
+                self.next = NextSegment::Running;
                 tmp_path(&self.dir, self.tmp_count % 2)
             }
-            Next::Idle | Next::Failed => self.next_tmp_path(),
+            NextSegment::Idle | NextSegment::Failed => self.next_tmp_path(),
         };
         takes(Way::SegmentLate);
         prepare_sparse(&self.disk, path, self.options.segment_bytes)
     }
 
-    /// `0.tmp` and `1.tmp` in turn: one may be in the making while the log makes the other.
+    /// Alternates between `0.tmp` and `1.tmp`, because a job may be writing one while the WAL creates the other.
     fn next_tmp_path(&mut self) -> PathBuf {
         let path = tmp_path(&self.dir, self.tmp_count % 2);
         self.tmp_count += 1;
@@ -423,7 +423,7 @@ impl Wal {
     }
 }
 
-/// raft's "nothing saved yet".
+/// The equivalent of `raft.IsEmptyHardState`.
 fn is_empty(state: &HardState) -> bool {
     state.term.unwrap_or(0) == 0 && state.vote.unwrap_or(0) == 0 && state.commit.unwrap_or(0) == 0
 }

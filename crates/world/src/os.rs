@@ -1,7 +1,7 @@
-//! The real disk, clock and chance, by way of the operating system. Linux semantics (OFD locks, fdatasync).
-#![allow(unsafe_code)] // memory maps; each use says why it holds
+//! The real disk, clock and RNG. Relies on Linux semantics (OFD locks, fdatasync).
+#![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
-mod lost;
+mod delalloc;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -18,6 +18,8 @@ use rustix::io::Errno;
 use crate::disk::copy_through_memory;
 use crate::{Clock, DirEntry, Disk, DiskFile, Map, OpenMode, Rng};
 
+pub use crate::deprecated::os::*;
+
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk {
@@ -25,7 +27,7 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// A disk whose syncs do nothing: `--unsafe-no-fsync`. What it "made durable" is lost with the power.
+    /// A disk whose syncs do nothing, for `--unsafe-no-fsync`. A power loss can lose any write.
     pub fn without_sync() -> OsDisk {
         OsDisk { no_sync: true }
     }
@@ -74,7 +76,7 @@ impl Disk for OsDisk {
         let mut entries = Vec::new();
         for entry in std::fs::read_dir(path)? {
             let entry = entry?;
-            // A name that is not UTF-8 is none of etcd's; it is shown as well as it can be and matches nothing.
+            // etcd creates only UTF-8 names, so a lossy conversion of others is harmless: they match nothing.
             entries.push(DirEntry {
                 name: entry.file_name().to_string_lossy().into_owned(),
                 is_dir: entry.file_type()?.is_dir(),
@@ -105,14 +107,14 @@ struct OsFile {
     file: File,
     path: PathBuf,
     no_sync: bool,
-    /// Reads are to find what the disk holds.
+    /// Set by `settle`. From then on, blocks that a failed sync left unallocated read as zeros instead of `EIO`.
     settled: AtomicBool,
 }
 
 impl OsFile {
     fn settle_once(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
-        // Only advice: where there is no disk behind the memory (tmpfs), nothing is forgotten, and nothing needs to be.
+        // Only advice. Without a backing disk (tmpfs), no pages are evicted, and none need to be.
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
         synced
     }
@@ -124,7 +126,7 @@ impl DiskFile for OsFile {
             match self.file.read_at(buf, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.raw_os_error() == Some(libc::EIO) && self.settled.load(Ordering::Relaxed) => {
-                    let zeros = buf.len().min(lost::without_place(&self.file, offset).ok_or(error)? as usize);
+                    let zeros = buf.len().min(delalloc::unallocated_len(&self.file, offset).ok_or(error)? as usize);
                     buf[..zeros].fill(0);
                     return Ok(zeros);
                 }
@@ -156,8 +158,8 @@ impl DiskFile for OsFile {
         if self.no_sync {
             return Ok(());
         }
-        // Where earlier writes fail only now, they are forgotten, as those are that have failed before. The second time
-        // nothing is left of them: what fails then is the disk.
+        // The first attempt may report the failure of earlier writes, and evicts their pages. A second failure is
+        // therefore the disk's own.
         self.settle_once().or_else(|_| self.settle_once())?;
         self.settled.store(true, Ordering::Relaxed);
         Ok(())
@@ -168,8 +170,8 @@ impl DiskFile for OsFile {
             return;
         };
         if !self.no_sync {
-            // SAFETY: the descriptor is open for the length of the call, which touches no memory of ours. What fails
-            // here fails again, and is told, at the sync.
+            // SAFETY: the descriptor is open for the call, which accesses no process memory. The result is ignored,
+            // because the next sync reports any error.
             unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
         }
     }
@@ -179,10 +181,10 @@ impl DiskFile for OsFile {
     }
 
     fn stamp(&self) -> io::Result<Option<String>> {
-        let found = self.file.metadata()?;
+        let metadata = self.file.metadata()?;
         // Unlike the modification time, the change time cannot be set back.
-        let (device, inode, seconds, nanos) = (found.dev(), found.ino(), found.ctime(), found.ctime_nsec());
-        Ok((!self.no_sync).then(|| format!("{device} {inode} {} {seconds}.{nanos:09}", found.len())))
+        let (device, inode, seconds, nanos) = (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        Ok((!self.no_sync).then(|| format!("{device} {inode} {} {seconds}.{nanos:09}", metadata.len())))
     }
 
     fn copy_from(&self, from: &dyn DiskFile, offset: u64, len: u64) -> io::Result<()> {
@@ -190,12 +192,12 @@ impl DiskFile for OsFile {
         while written < end
             && let Some(source) = from.descriptor()
         {
-            let left = usize::try_from(end - written).unwrap_or(usize::MAX);
-            match rustix::fs::copy_file_range(source, Some(&mut read), &self.file, Some(&mut written), left) {
-                // At the end; some file systems also say so when they can't.
+            let remaining = usize::try_from(end - written).unwrap_or(usize::MAX);
+            match rustix::fs::copy_file_range(source, Some(&mut read), &self.file, Some(&mut written), remaining) {
+                // End of file. Some file systems also return 0 if they cannot copy.
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
-                // Not within this system, or not between these two.
+                // Not supported by this kernel, or between these two files.
                 Err(Errno::NOSYS | Errno::XDEV | Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -208,7 +210,7 @@ impl DiskFile for OsFile {
     }
 
     fn try_lock_ofd(&self) -> io::Result<bool> {
-        // rustix has only the process-wide kind of fcntl lock; Go etcd takes the per-description one, and so must we.
+        // rustix has only process-wide fcntl locks, but etcd takes OFD locks.
         let lock = libc::flock {
             l_type: libc::F_WRLCK as _,
             l_whence: libc::SEEK_SET as _,
@@ -216,8 +218,7 @@ impl DiskFile for OsFile {
             l_len: 0,
             l_pid: 0,
         };
-        // SAFETY: the descriptor is open for the length of the call and `lock` is a valid `struct flock` that fcntl
-        // only reads.
+        // SAFETY: the descriptor is open for the call, and `lock` is a valid `struct flock` that fcntl only reads.
         let result = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_OFD_SETLK, &lock) };
         if result == 0 {
             return Ok(true);
@@ -246,9 +247,9 @@ impl DiskFile for OsFile {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
         assert!(len > 0, "an empty map");
-        // SAFETY: a new shared read-only mapping at an address of the kernel's choice touches no memory of ours.
+        // SAFETY: a new read-only mapping at an address of the kernel's choice cannot overlap existing memory.
         let address = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ, MapFlags::SHARED, &self.file, 0)? };
-        // SAFETY: exactly the range just mapped. Advice changes no content; bbolt gives the same one.
+        // SAFETY: exactly the range just mapped. The advice changes no content, and is the same as bbolt's.
         unsafe { madvise(address, len, Advice::Random)? };
         Ok(Arc::new(OsMap {
             address: address.cast(),
@@ -282,19 +283,20 @@ impl Map for OsMap {
             "range {offset}+{len} beyond the map of {}",
             self.len
         );
-        // SAFETY: inside the mapping (asserted). That the file reaches this far and nobody writes there is the caller's
-        // promise.
+        // SAFETY: the range is inside the mapping (asserted). The caller guarantees that the file covers it, and that
+        // nothing writes to it.
         unsafe { std::slice::from_raw_parts(self.address.add(offset), len) }
     }
 
     fn read_ahead(&self, bytes: Range<usize>) {
         use rustix::mm::{Advice, madvise};
-        // Of one call Linux takes only as much as it reads ahead by itself, which is this much by default.
-        const PIECE: usize = 128 << 10;
+        // Linux limits each call to its readahead size, and this is the default.
+        const CHUNK_BYTES: usize = 128 << 10;
         let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
-        for at in (start..end).step_by(PIECE) {
-            // SAFETY: inside our mapping; advice changes no content. A refusal costs speed only.
-            let _ = unsafe { madvise(self.address.add(at).cast_mut().cast(), PIECE.min(end - at), Advice::WillNeed) };
+        for at in (start..end).step_by(CHUNK_BYTES) {
+            // SAFETY: the range is inside the mapping, and the advice changes no content. A failure only costs speed.
+            let _ =
+                unsafe { madvise(self.address.add(at).cast_mut().cast(), CHUNK_BYTES.min(end - at), Advice::WillNeed) };
         }
     }
 }
@@ -323,7 +325,7 @@ impl Clock for OsClock {
     }
 }
 
-/// SplitMix64 from a seed: chance for timeouts and ids, not for secrets.
+/// The SplitMix64 generator. Suitable for timeouts and IDs, but not for secrets.
 #[derive(Clone, Debug)]
 pub struct SplitMix(pub u64);
 
@@ -345,9 +347,9 @@ impl Rng for SplitMix {
     }
 }
 
-/// Gives memory that was freed back to the system. The allocator keeps it by itself, for a process that may want it
-/// again; to give it back takes a walk through all that is free.
-pub fn give_memory_back() {
+/// Returns freed heap memory to the kernel (`malloc_trim`). The allocator otherwise keeps it for reuse. This walks all
+/// free blocks, so it can be slow.
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: it takes no pointer, and any thread may call it at any time.
     unsafe {
@@ -355,29 +357,29 @@ pub fn give_memory_back() {
     }
 }
 
-/// Bytes of memory that this process alone has, without pages of files; 0 where the system does not say.
-pub fn own_memory() -> usize {
+/// The process's resident memory in bytes, without file-backed and shared pages. Returns 0 if it is unavailable.
+pub fn anonymous_rss_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = text.split(' ').skip(1).map_while(|number| number.parse::<usize>().ok());
     let (resident, shared) = (pages.next().unwrap_or(0), pages.next().unwrap_or(0));
     resident.saturating_sub(shared) * rustix::param::page_size()
 }
 
-/// Who holds bbolt's lock on a file, from the system's list of locks.
+/// Describes the process that holds an `flock` on the file (bbolt's lock), according to `/proc/locks`.
 pub fn holder(path: &Path) -> Option<String> {
     let inode = std::fs::metadata(path).ok()?.ino().to_string();
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     // `1: FLOCK  ADVISORY  WRITE 4711 08:01:131074 0 EOF`
     let process = locks.lines().find_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let is_it = words.get(1) == Some(&"FLOCK") && words.get(5)?.rsplit(':').next() == Some(&inode);
-        is_it.then(|| words[4].to_owned())
+        let is_match = words.get(1) == Some(&"FLOCK") && words.get(5)?.rsplit(':').next() == Some(&inode);
+        is_match.then(|| words[4].to_owned())
     })?;
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
     Some(format!("process {process} ({})", name.trim()))
 }
 
-/// Seconds that the wall clock of this machine's time zone is ahead of UTC at a moment, given in seconds since 1970.
+/// The local time zone's offset east of UTC at the given Unix time, in seconds.
 pub fn local_offset_seconds(unix_seconds: i64) -> i32 {
     let time = unix_seconds as libc::time_t;
     let mut parts = std::mem::MaybeUninit::<libc::tm>::zeroed();
@@ -395,20 +397,16 @@ mod tests {
 
     #[test]
     fn copies_ranges() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| {
-            OsDisk::default()
-                .open(&folder.path().join(name), OpenMode::CreateNew(0o600))
-                .unwrap()
-        };
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| OsDisk::default().open(&dir.path().join(name), OpenMode::CreateNew(0o600)).unwrap();
         let content: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
-        let (from, by_system, by_hand) = (file("from"), file("by-system"), file("by-hand"));
+        let (from, by_kernel, through_memory) = (file("from"), file("by-system"), file("by-hand"));
         from.write_at(&content, 0).unwrap();
         for (offset, len) in [(2_000_000, 900_001), (0, 0), (7, 1_999_993)] {
-            by_system.copy_from(&*from, offset, len).unwrap();
-            copy_through_memory(&*from, &*by_hand, offset, len).unwrap();
+            by_kernel.copy_from(&*from, offset, len).unwrap();
+            copy_through_memory(&*from, &*through_memory, offset, len).unwrap();
         }
-        for copy in [by_system, by_hand] {
+        for copy in [by_kernel, through_memory] {
             let mut copied = vec![0; 2_900_001];
             copy.read_exact_at(&mut copied, 0).unwrap();
             assert_eq!(
@@ -417,8 +415,8 @@ mod tests {
                 "nothing else is written"
             );
             assert!(copied[7..] == content[7..copied.len()]);
-            let cut = copy.copy_from(&*from, 2_999_999, 2).unwrap_err();
-            assert_eq!(cut.kind(), io::ErrorKind::UnexpectedEof);
+            let error = copy.copy_from(&*from, 2_999_999, 2).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Name constraints: for whom an authority may sign, and for whom not.
+//! Name constraints: the names for which a CA may and may not issue certificates.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 use crate::names::{Names, address, is_domain};
 use crate::{Certificate, Refusal, uri};
 
-/// The constraints that one certificate lays on those below it.
+/// The name constraints that a CA imposes on the certificates below it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Constraints {
     permitted: Subtrees,
@@ -22,8 +22,8 @@ struct Subtrees {
     uris: Vec<String>,
 }
 
-/// Names in the form in which constraints are held against them.
-struct Claims<'c> {
+/// A certificate's SANs, parsed for matching against constraints.
+struct ParsedNames<'c> {
     names: &'c Names,
     /// Local part and domain.
     emails: Vec<(String, String)>,
@@ -31,7 +31,7 @@ struct Claims<'c> {
 }
 
 impl Constraints {
-    /// The constraints, and whether all of them are of kinds that are known here.
+    /// Also returns whether all constraints are of supported name types.
     pub fn read(constraints: &NameConstraints<'_>) -> Result<(Constraints, bool), Refusal> {
         if constraints.permitted_subtrees.is_none() && constraints.excluded_subtrees.is_none() {
             return Err(Refusal::other("empty name constraints extension"));
@@ -41,9 +41,13 @@ impl Constraints {
         Ok((Constraints { permitted, excluded }, knows_permitted && knows_excluded))
     }
 
-    fn check(&self, claims: &Claims<'_>) -> Result<(), String> {
-        let judge = |kind: &str, name: &dyn std::fmt::Display, is_free: bool, is_permitted: bool, is_excluded: bool| {
-            if !is_free && !is_permitted {
+    fn check(&self, parsed: &ParsedNames<'_>) -> Result<(), String> {
+        let check_name = |kind: &str,
+                          name: &dyn std::fmt::Display,
+                          is_unconstrained: bool,
+                          is_permitted: bool,
+                          is_excluded: bool| {
+            if !is_unconstrained && !is_permitted {
                 return Err(format!("{kind} \"{name}\" is not permitted by any constraint"));
             }
             if is_excluded {
@@ -51,27 +55,39 @@ impl Constraints {
             }
             Ok(())
         };
-        let (yes, no) = (&self.permitted, &self.excluded);
-        for address in &claims.names.addresses {
-            let within = |tree: &Subtrees| tree.networks.iter().any(|network| is_in(*address, network));
-            judge("IP address", address, yes.networks.is_empty(), within(yes), within(no))?;
+        let (permitted, excluded) = (&self.permitted, &self.excluded);
+        for address in &parsed.names.addresses {
+            let within = |tree: &Subtrees| tree.networks.iter().any(|network| is_in_network(*address, network));
+            check_name(
+                "IP address",
+                address,
+                permitted.networks.is_empty(),
+                within(permitted),
+                within(excluded),
+            )?;
         }
-        for name in &claims.names.dns {
+        for name in &parsed.names.dns {
             if !is_domain(name, false) {
                 return Err(format!("cannot parse dnsName {name:?}"));
             }
-            judge(
+            check_name(
                 "DNS name",
                 name,
-                yes.dns.is_empty(),
-                covers(&yes.dns, name),
-                excludes(&no.dns, name),
+                permitted.dns.is_empty(),
+                covers(&permitted.dns, name),
+                excludes(&excluded.dns, name),
             )?;
         }
-        for host in &claims.hosts {
-            judge("URI", host, yes.uris.is_empty(), covers(&yes.uris, host), excludes(&no.uris, host))?;
+        for host in &parsed.hosts {
+            check_name(
+                "URI",
+                host,
+                permitted.uris.is_empty(),
+                covers(&permitted.uris, host),
+                excludes(&excluded.uris, host),
+            )?;
         }
-        for (local, domain) in &claims.emails {
+        for (local, domain) in &parsed.emails {
             let is_named = |tree: &Subtrees| {
                 let mut mailboxes = tree.emails.iter().filter_map(|text| mailbox(text));
                 mailboxes.any(|(named, at)| (&named, &at) == (local, domain))
@@ -79,12 +95,12 @@ impl Constraints {
             let domains = |tree: &Subtrees| -> Vec<String> {
                 tree.emails.iter().filter(|text| !text.contains('@')).cloned().collect()
             };
-            judge(
+            check_name(
                 "email address",
                 &format!("{local}@{domain}"),
-                yes.emails.is_empty(),
-                is_named(yes) || covers(&domains(yes), domain),
-                is_named(no) || excludes(&domains(no), domain),
+                permitted.emails.is_empty(),
+                is_named(permitted) || covers(&domains(permitted), domain),
+                is_named(excluded) || excludes(&domains(excluded), domain),
             )?;
         }
         Ok(())
@@ -94,7 +110,7 @@ impl Constraints {
 impl Subtrees {
     fn read(trees: Option<&[GeneralSubtree<'_>]>) -> Result<(Subtrees, bool), Refusal> {
         let (mut read, mut knows_all) = (Subtrees::default(), true);
-        let checked = |text: &str, kind: &str, is_fine: bool| match text.is_ascii() && is_fine {
+        let checked = |text: &str, kind: &str, is_valid: bool| match text.is_ascii() && is_valid {
             true => Ok(text.to_owned()),
             false => Err(Refusal::other(format!("failed to parse {kind} constraint {text:?}"))),
         };
@@ -102,16 +118,16 @@ impl Subtrees {
             match &tree.base {
                 GeneralName::DNSName(name) => read.dns.push(checked(name, "dnsName", is_domain(name, true))?),
                 GeneralName::RFC822Name(name) => {
-                    let is_fine = if name.contains('@') {
+                    let is_valid = if name.contains('@') {
                         mailbox(name).is_some()
                     } else {
                         is_domain(name, true)
                     };
-                    read.emails.push(checked(name, "rfc822Name", is_fine)?);
+                    read.emails.push(checked(name, "rfc822Name", is_valid)?);
                 }
                 GeneralName::URI(name) => {
-                    let is_fine = name.parse::<IpAddr>().is_err() && is_domain(name, true);
-                    read.uris.push(checked(name, "URI", is_fine)?);
+                    let is_valid = name.parse::<IpAddr>().is_err() && is_domain(name, true);
+                    read.uris.push(checked(name, "URI", is_valid)?);
                 }
                 GeneralName::IPAddress(bytes) => read.networks.push(network(bytes)?),
                 _ => knows_all = false,
@@ -121,31 +137,31 @@ impl Subtrees {
     }
 }
 
-/// Checks the names of each certificate of a chain, the first being its end, against what those above it allow.
+/// Checks each certificate's SANs against the constraints of all certificates above it. `chain[0]` is the leaf.
 ///
 /// # Errors
-/// The first name that somebody may not sign for.
+/// The first name that violates a constraint, or cannot be parsed.
 pub(crate) fn check(chain: &[&Certificate]) -> Result<(), String> {
-    for (number, certificate) in chain.iter().enumerate() {
-        let mut above = chain[number + 1..]
+    for (index, certificate) in chain.iter().enumerate() {
+        let mut above = chain[index + 1..]
             .iter()
             .filter_map(|above| above.extensions.constraints.as_ref())
             .peekable();
         if above.peek().is_none() || certificate.extensions.encoded_names.is_none() {
             continue;
         }
-        let claims = Claims::of(certificate.names())?;
-        above.try_for_each(|constraints| constraints.check(&claims))?;
+        let parsed = ParsedNames::of(certificate.names())?;
+        above.try_for_each(|constraints| constraints.check(&parsed))?;
     }
     Ok(())
 }
 
-impl Claims<'_> {
+impl ParsedNames<'_> {
     /// # Errors
-    /// For names that no constraint can be held against.
-    fn of(names: &Names) -> Result<Claims<'_>, String> {
+    /// An email address or a URI cannot be matched against constraints.
+    fn of(names: &Names) -> Result<ParsedNames<'_>, String> {
         let email = |text: &String| mailbox(text).ok_or_else(|| format!("cannot parse rfc822Name {text:?}"));
-        Ok(Claims {
+        Ok(ParsedNames {
             names,
             emails: names.emails.iter().map(email).collect::<Result<_, _>>()?,
             hosts: names.uris.iter().map(|text| host(text)).collect::<Result<_, _>>()?,
@@ -153,7 +169,7 @@ impl Claims<'_> {
     }
 }
 
-/// The host of a URI without its port. Addresses and nothing at all can't be matched.
+/// The lower-case host of a URI, without its port. An empty host or an IP address cannot be matched.
 fn host(text: &str) -> Result<String, String> {
     let host = uri::host(text).unwrap_or_default();
     if host.is_empty() {
@@ -179,7 +195,7 @@ fn network(bytes: &[u8]) -> Result<(IpAddr, IpAddr), Refusal> {
     }
 }
 
-fn is_in(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
+fn is_in_network(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
     match (address, network, mask) {
         (IpAddr::V4(address), IpAddr::V4(network), IpAddr::V4(mask)) => address & mask == network & mask,
         (IpAddr::V6(address), IpAddr::V6(network), IpAddr::V6(mask)) => address & mask == network & mask,
@@ -187,7 +203,7 @@ fn is_in(address: IpAddr, (network, mask): &(IpAddr, IpAddr)) -> bool {
     }
 }
 
-/// Whether a name lies in one of the domains. `.example.com` covers only what is below it, an empty domain all.
+/// Whether `name` is in one of `domains`. `.example.com` covers only subdomains, and an empty domain covers all names.
 fn covers(domains: &[String], name: &str) -> bool {
     domains.iter().any(|domain| {
         let start = name.len().checked_sub(domain.len());
@@ -199,7 +215,7 @@ fn covers(domains: &[String], name: &str) -> bool {
     })
 }
 
-/// The same for domains that nobody may sign for: a wildcard stands for each name that it covers.
+/// Like `covers`, for excluded domains: a wildcard name is excluded if any name that it matches is.
 fn excludes(domains: &[String], name: &str) -> bool {
     let parent = |name: &str| name.find('.').map(|dot| name[dot..].to_ascii_lowercase());
     covers(domains, name)
@@ -207,7 +223,7 @@ fn excludes(domains: &[String], name: &str) -> bool {
             && parent(name).is_some_and(|wanted| domains.iter().any(|domain| parent(domain) == Some(wanted.clone())))
 }
 
-/// Local part and domain of an address, quotes and backslashes taken away; the domain in small letters.
+/// Splits an email address into its unquoted, unescaped local part and its lower-case domain.
 fn mailbox(text: &str) -> Option<(String, String)> {
     let mut local = String::new();
     let mut rest = text.chars();

@@ -1,4 +1,4 @@
-//! The names a certificate is for, and whether a host is one of them.
+//! Subject alternative names (SANs), and host name verification.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::{Certificate, Refusal, uri};
 
-/// The alternative names of the kinds that Go reads.
+/// The SANs of the types that Go parses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     pub dns: Vec<String>,
@@ -47,45 +47,46 @@ impl Names {
         Ok(read)
     }
 
-    /// Whether there is none at all.
     pub fn is_empty(&self) -> bool {
         *self == Names::default()
     }
 
-    fn hold(&self, host: &str) -> bool {
-        if let Some(address) = literal(host) {
+    fn matches_host(&self, host: &str) -> bool {
+        if let Some(address) = parse_ip_literal(host) {
             return self.addresses.iter().any(|own| own.to_canonical() == address);
         }
         let is_host = is_host_name(host.strip_suffix('.').unwrap_or(host), false);
         self.dns.iter().any(|name| match is_host && is_host_name(name, true) {
-            true => fits(name, host.strip_suffix('.').unwrap_or(host)),
-            // What is no host's name may still be the same text.
+            true => matches_pattern(name, host.strip_suffix('.').unwrap_or(host)),
+            // An invalid host name or pattern can still match exactly.
             false => !["", "."].contains(&host) && name.eq_ignore_ascii_case(host),
         })
     }
 }
 
 impl Certificate {
-    /// Checks that the certificate is for this host: a name, or an address, with or without brackets. The common name
-    /// does not count.
+    /// Checks that the SANs match `host`: a DNS name, or an IP address with or without brackets. The common name is
+    /// never accepted.
     ///
     /// # Errors
-    /// The names that it is for.
+    /// No SAN matches. The text lists the certificate's names.
     pub fn check_host(&self, host: &str) -> Result<(), Refusal> {
         let names = self.names();
-        if names.hold(host) {
+        if names.matches_host(host) {
             return Ok(());
         }
-        if self.extensions.encoded_names.is_none() && fits(self.common_name(), host.strip_suffix('.').unwrap_or(host)) {
+        if self.extensions.encoded_names.is_none()
+            && matches_pattern(self.common_name(), host.strip_suffix('.').unwrap_or(host))
+        {
             return Err(Refusal::other("certificate relies on legacy Common Name field, use SANs instead"));
         }
         let names = &names.dns;
-        Err(match literal(host) {
+        Err(match parse_ip_literal(host) {
             Some(address) => not_valid_for(&self.names().addresses, address),
             None if names.is_empty() => {
                 Refusal::Other(format!("certificate is not valid for any names, but wanted to match {host}"))
             }
-            None if names.len() >= TOO_MANY => {
+            None if names.len() >= NAME_LIST_LIMIT => {
                 Refusal::Other(format!("certificate is valid for {} names, but none matched {host}", names.len()))
             }
             None => Refusal::Other(format!("certificate is valid for {}, not {host}", names.join(", "))),
@@ -93,15 +94,15 @@ impl Certificate {
     }
 }
 
-/// So many names are not worth the log's space.
-const TOO_MANY: usize = 100;
+/// From this many names on, an error gives their count instead of listing them.
+const NAME_LIST_LIMIT: usize = 100;
 
-/// What is said of a certificate for these addresses that was shown for another.
+/// The error for a certificate whose IP SANs, `addresses`, do not include `wanted`.
 pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
     let count = addresses.len();
     Refusal::Other(match count {
         0 => format!("cannot validate certificate for {wanted} because it doesn't contain any IP SANs"),
-        TOO_MANY.. => format!("certificate is valid for {count} IP SANs, but none matched {wanted}"),
+        NAME_LIST_LIMIT.. => format!("certificate is valid for {count} IP SANs, but none matched {wanted}"),
         _ => {
             let list: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
             format!("certificate is valid for {}, not {wanted}", list.join(", "))
@@ -109,8 +110,8 @@ pub fn not_valid_for(addresses: &[IpAddr], wanted: IpAddr) -> Refusal {
     })
 }
 
-/// The address that a host is, if it is one.
-fn literal(host: &str) -> Option<IpAddr> {
+/// Parses `host` as an IP address, with or without brackets.
+fn parse_ip_literal(host: &str) -> Option<IpAddr> {
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     inner.unwrap_or(host).parse().ok().map(|address: IpAddr| address.to_canonical())
 }
@@ -123,10 +124,10 @@ pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Whether this is a host's name as people use them. A pattern may have an asterisk for its first label.
+/// Whether `name` is a valid host name, with underscores allowed. A pattern's first label may be `*`.
 fn is_host_name(name: &str, is_pattern: bool) -> bool {
-    let label = |(number, label): (usize, &str)| {
-        is_pattern && number == 0 && label == "*"
+    let label = |(index, label): (usize, &str)| {
+        is_pattern && index == 0 && label == "*"
             || !label.is_empty()
                 && !label.starts_with('-')
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -134,8 +135,8 @@ fn is_host_name(name: &str, is_pattern: bool) -> bool {
     name != "*" && name.split('.').enumerate().all(label)
 }
 
-/// Whether a pattern covers a host: label by label, an asterisk for the first.
-fn fits(pattern: &str, host: &str) -> bool {
+/// Matches label by label, ignoring case. Only the first label may be a wildcard.
+fn matches_pattern(pattern: &str, host: &str) -> bool {
     let (mut pattern, mut host) = (pattern.split('.'), host.split('.'));
     let first = match (pattern.next(), host.next()) {
         (Some("*"), Some(_)) => true,
@@ -145,7 +146,7 @@ fn fits(pattern: &str, host: &str) -> bool {
     first && pattern.map(str::to_ascii_lowercase).eq(host.map(str::to_ascii_lowercase))
 }
 
-/// Whether this may stand as a domain in names and, with a dot before it, in constraints.
+/// Whether `name` is a valid domain in a SAN or a constraint. Only a constraint may start with a dot.
 pub(crate) fn is_domain(name: &str, is_constraint: bool) -> bool {
     let rest = name.strip_prefix('.').filter(|_| is_constraint).unwrap_or(name);
     name.is_empty()

@@ -1,9 +1,9 @@
-//! The few words of man's language that the pages need.
+//! A minimal writer for man pages, in roff.
 
 /// A manual page.
 pub struct Page(String);
 
-/// Text as it is read: nothing in it is a command.
+/// Escapes text so that roff interprets none of it.
 fn escaped(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let mut lines = Vec::new();
@@ -15,10 +15,10 @@ fn escaped(text: &str) -> String {
 }
 
 impl Page {
-    pub fn new(name: &str, version: &str, what: &str) -> Page {
+    pub fn new(name: &str, version: &str, summary: &str) -> Page {
         let mut page = Page(format!(".TH {} 1 \"\" \"{name} {version}\"\n", name.to_uppercase()));
         page.section("NAME");
-        page.text(&format!("{name} - {what}"));
+        page.text(&format!("{name} - {summary}"));
         page
     }
 
@@ -39,10 +39,10 @@ impl Page {
         self.text(text);
     }
 
-    /// Something in bold with its explanation.
-    pub fn entry(&mut self, term: &str, behind: &str, text: &str) {
-        let gap = if behind.is_empty() { "" } else { " " };
-        self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(behind));
+    /// A tagged paragraph: `term` in bold, then `suffix`, with `text` below.
+    pub fn entry(&mut self, term: &str, suffix: &str, text: &str) {
+        let gap = if suffix.is_empty() { "" } else { " " };
+        self.0 += &format!(".TP\n\\fB{}\\fR{gap}{}\n", escaped(term), escaped(suffix));
         self.text(text);
     }
 

@@ -1,4 +1,4 @@
-//! A sync of the file fails, the process ends, and the next one goes on: what it commits outlives the next power cut.
+//! After a failed sync and a restart, the next process's commits must survive a power cut.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ fn indexes(backend: &Backend) -> Vec<u64> {
 
 #[test]
 fn commits_after_a_failed_sync_outlive_a_power_cut() {
-    // A commit writes pages, syncs, writes a meta, syncs.
+    // A commit writes its pages, syncs, writes a meta page, and syncs again.
     for call in 1..=5 {
         let disk = SimDisk::new();
         let (backend, mut committer) = open(&disk);
@@ -47,14 +47,14 @@ fn commits_after_a_failed_sync_outlive_a_power_cut() {
         disk.fault_at(disk.calls() + call, Fault::Errno(EIO));
         backend.append(batch(4));
         let failed = committer.commit().is_err();
-        assert!(failed || call == 5, "call {call} went by unseen");
+        assert!(failed || call == 5, "the failure of call {call} was not reported");
 
         let next = disk.kill();
         next.clear_faults();
         let (backend, mut committer) = open(&next);
-        let begun = backend.consistent_index().0;
-        assert!(begun >= 3, "call {call}");
-        for index in begun + 1..begun + 4 {
+        let start_index = backend.consistent_index().0;
+        assert!(start_index >= 3, "call {call}");
+        for index in start_index + 1..start_index + 4 {
             backend.append(batch(index));
             committer.commit().expect("commits");
             let (after, _) = open(&next.crash_losing_all());

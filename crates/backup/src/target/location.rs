@@ -1,4 +1,4 @@
-//! A target's URL, taken apart. Credentials and parameter values never appear in messages.
+//! Parses a target's URL. Credentials and parameter values never appear in messages.
 
 use url::Url;
 
@@ -11,8 +11,8 @@ pub struct Location {
     /// The parameters that no store has taken yet.
     parameters: Vec<(String, String)>,
     had_credentials: bool,
-    /// Nobody else retries a failed request.
-    pub is_patient: bool,
+    /// Retry requests for minutes, because the caller does not retry them.
+    pub has_long_retries: bool,
 }
 
 /// A URL without credentials and parameters, for logs. It need not be valid.
@@ -47,7 +47,7 @@ impl Location {
             history,
             parameters,
             had_credentials,
-            is_patient: false,
+            has_long_retries: false,
         })
     }
 

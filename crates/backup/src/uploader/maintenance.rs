@@ -188,7 +188,7 @@ impl Uploader {
                 widest = Some(segment);
             }
         }
-        // Only once retention has passed over it: until then, an operator may want to look at it, or put it back.
+        // A corrupt object stays until it is past retention, because an operator may want to inspect or restore it.
         let is_needless = |name: &&String| match Object::parse(&Item {
             name: (*name).clone(),
             size: 0,
@@ -203,8 +203,8 @@ impl Uploader {
         files
     }
 
-    /// Ancestors that have not changed for `--backup-keep`, and later records of the same Raft log that were given up
-    /// as long ago.
+    /// Ancestors that have not changed for `--backup-keep`, and later records of the same Raft log that were abandoned
+    /// at least that long ago.
     fn expired_parents(&self, current: &Tracked) -> impl Iterator<Item = &Tracked> {
         let snapshots = &current.history.snapshots;
         let base = snapshots.iter().rfind(|snapshot| self.is_past_retention(current, snapshot));
@@ -212,9 +212,9 @@ impl Uploader {
         self.histories.values().filter(move |parent| {
             let tip = parent.history.tip();
             // Strictly behind, so that two members with different keys never delete each other's history.
-            let is_given_up = |link: &Link| link.relation == Relation::Continues && Some(tip) < base;
+            let is_abandoned = |link: &Link| link.relation == Relation::Continues && Some(tip) < base;
             let is_expired = |link: &Link| {
-                (parent.history.name < name || is_given_up(link))
+                (parent.history.name < name || is_abandoned(link))
                     && tip <= link.tip
                     && self.is_expired(current, link.clock)
             };

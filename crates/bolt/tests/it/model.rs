@@ -1,9 +1,8 @@
-//! Random operations against nested maps: what was committed is there, in order, and every file is sound after every
-//! commit.
+//! Compares random operations with a model of nested maps, and checks the file's consistency after every commit.
 
 use crate::common;
 
-use common::{Model, Op, apply, assert_same, open};
+use common::{Model, Op, apply, assert_matches_model, open};
 use proptest::prelude::*;
 use world::sim::SimDisk;
 
@@ -13,8 +12,8 @@ enum Step {
     Commit,
     Rollback,
     Reopen,
-    /// Opens the file again with the list of free pages stored, or not.
-    Switch,
+    /// Reopens the file with `freelist_sync` inverted.
+    ToggleFreelistSync,
     Reclaim(usize),
 }
 
@@ -62,7 +61,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => Just(Step::Commit),
         1 => Just(Step::Rollback),
         1 => Just(Step::Reopen),
-        1 => Just(Step::Switch),
+        1 => Just(Step::ToggleFreelistSync),
         3 => (1..50usize).prop_map(Step::Reclaim),
     ]
 }
@@ -97,7 +96,7 @@ fn run(page_size: usize, mut freelist_sync: bool, steps: &[Step]) {
                 drop(db);
                 db = open(&disk, page_size, freelist_sync);
             }
-            Some(Step::Switch) => {
+            Some(Step::ToggleFreelistSync) => {
                 drop(db);
                 freelist_sync = !freelist_sync;
                 db = open(&disk, page_size, freelist_sync);
@@ -109,7 +108,7 @@ fn run(page_size: usize, mut freelist_sync: bool, steps: &[Step]) {
             }
             _ => {}
         }
-        assert_same(&db, &committed);
+        assert_matches_model(&db, &committed);
         at += 1;
     }
 }
@@ -119,12 +118,12 @@ proptest! {
         ..ProptestConfig::default() })]
 
     #[test]
-    fn small_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
+    fn matches_model_with_1k_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
         run(1024, freelist_sync, &steps);
     }
 
     #[test]
-    fn pages_of_4096(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
+    fn matches_model_with_4k_pages(freelist_sync: bool, steps in prop::collection::vec(step(), 1..150)) {
         run(4096, freelist_sync, &steps);
     }
 }

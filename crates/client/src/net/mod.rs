@@ -3,7 +3,7 @@
 //! Every step can be cancelled, so the caller's deadline covers all of them.
 
 mod dns;
-mod eyeballs;
+mod happy_eyeballs;
 mod no_proxy;
 pub(crate) mod proxy;
 
@@ -34,7 +34,7 @@ fn notice(text: &str) {
 /// Connects to a host, from the `local` address if one is given.
 ///
 /// # Errors
-/// The resolver's or the kernel's.
+/// The name lookup or the connection fails.
 pub async fn connect(host: &str, port: u16, local: Option<IpAddr>, proxy: ProxyUse) -> io::Result<TcpStream> {
     let direct = connect_directly(host, port, local);
     match proxy.select(host, port) {
@@ -44,5 +44,5 @@ pub async fn connect(host: &str, port: u16, local: Option<IpAddr>, proxy: ProxyU
 }
 
 async fn connect_directly(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    eyeballs::connect(resolve(host, port).await?, local).await
+    happy_eyeballs::connect(resolve(host, port).await?, local).await
 }

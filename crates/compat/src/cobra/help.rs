@@ -1,65 +1,67 @@
 //! Help texts, in cobra's layout.
 
 use super::flag::{Flag, Kind};
-use super::{Command, Said};
+use super::{Command, Printout};
 use crate::strconv::quote;
 
-/// `etcdctl member list`
+/// The full command name, such as `etcdctl member list`.
 pub(super) fn path<R>(path: &[&'static Command<R>]) -> String {
     path.iter().map(|command| command.name()).collect::<Vec<_>>().join(" ")
 }
 
-/// What `--help` prints.
-pub(super) fn help<R>(path: &[&'static Command<R>]) -> Said {
-    let command = path.last().expect("the root at least");
+/// The output of `--help`.
+pub(super) fn help<R>(path: &[&'static Command<R>]) -> Printout {
+    let command = path.last().expect("the path includes the root");
     let about = if command.long.is_empty() { command.short } else { command.long };
-    Said {
+    Printout {
         stdout: format!("{}\n\n{}", about.trim_end(), usage(path)),
-        ..Said::default()
+        ..Printout::default()
     }
 }
 
-/// What stands below an error.
+/// The usage text, which follows the description in help and the message in a usage error.
 pub(super) fn usage<R>(commands: &[&'static Command<R>]) -> String {
-    let (command, above) = commands.split_last().expect("the root at least");
+    let (command, ancestors) = commands.split_last().expect("the path includes the root");
     let name = path(commands);
     let mut text = String::from("Usage:");
     if command.run.is_some() {
         let arguments = &command.usage[command.name().len()..];
         text += &format!("\n  {name}{arguments} [flags]");
     }
-    if command.commands.iter().any(|below| !below.hidden) {
+    if command.commands.iter().any(|subcommand| !subcommand.hidden) {
         text += &format!("\n  {name} [command]");
-        text += &below(command, above.is_empty());
+        text += &subcommand_list(command, ancestors.is_empty());
     }
     let own_help = Flag::new("help", Kind::Bool, "", "").letter('h');
     let about_help = format!("help for {}", command.name());
     let own = command.flags.iter().chain(command.persistent).map(|flag| (*flag, flag.help));
     text += &section("Flags", own.chain([(own_help, about_help.as_str())]).collect());
-    if !above.is_empty() {
-        // Where the tool has a command that lists them, the many flags of the root are not repeated under each command.
-        let listed = above[0].commands.iter().any(|command| command.name() == "options");
-        let inherited = above[usize::from(listed)..].iter().flat_map(|above| above.persistent);
+    if !ancestors.is_empty() {
+        // If the tool has an `options` command, the root's flags are listed there instead of under every command.
+        let has_options_command = ancestors[0].commands.iter().any(|command| command.name() == "options");
+        let inherited = ancestors[usize::from(has_options_command)..]
+            .iter()
+            .flat_map(|ancestors| ancestors.persistent);
         text += &section("Global Flags", inherited.map(|flag| (*flag, flag.help)).collect());
     }
     text += "\n";
-    if command.commands.iter().any(|below| !below.hidden) {
+    if command.commands.iter().any(|subcommand| !subcommand.hidden) {
         text += &format!("\nUse \"{name} [command] --help\" for more information about a command.\n");
     }
     let root = commands[0];
-    if !above.is_empty() && root.commands.iter().any(|command| command.name() == "options") {
+    if !ancestors.is_empty() && root.commands.iter().any(|command| command.name() == "options") {
         text += &format!("\nUse \"{} options\" for a list of the global flags.\n", root.name());
     }
     text
 }
 
-/// The commands below one, under their headings.
-fn below<R>(command: &'static Command<R>, is_root: bool) -> String {
+/// Lists the subcommands under their group headings.
+fn subcommand_list<R>(command: &'static Command<R>, is_root: bool) -> String {
     let mut lines: Vec<(&str, &str, &str)> = command
         .commands
         .iter()
-        .filter(|below| !below.hidden)
-        .map(|below| (below.group, below.name(), below.short))
+        .filter(|subcommand| !subcommand.hidden)
+        .map(|subcommand| (subcommand.group, subcommand.name(), subcommand.short))
         .collect();
     if is_root {
         lines.push((command.groups.last().unwrap_or(&""), "help", "Help about any command"));
@@ -88,7 +90,7 @@ fn section(heading: &str, mut flags: Vec<(Flag, &str)>) -> String {
     }
 }
 
-/// The flags in the order they are given, a line each, as `pflag` lists them.
+/// Formats one line per flag, in the given order, as `pflag` does.
 pub(super) fn list(flags: &[(Flag, &str)]) -> String {
     let heads: Vec<String> = flags.iter().map(|(flag, _)| head(flag)).collect();
     let width = heads.iter().map(String::len).max().unwrap_or_default();
@@ -116,7 +118,7 @@ fn default(flag: &Flag) -> String {
 }
 
 impl<R> Command<R> {
-    /// The flags that every command takes, a line each.
+    /// Formats the persistent flags, one per line, sorted by name.
     pub fn list_persistent(&self) -> String {
         let mut flags: Vec<(Flag, &str)> = self.persistent.iter().map(|flag| (*flag, flag.help)).collect();
         flags.sort_unstable_by_key(|(flag, _)| flag.name);

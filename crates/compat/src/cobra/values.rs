@@ -1,4 +1,4 @@
-//! The flags that a command knows, with their values.
+//! The parsed flag values of a command.
 
 use super::flag::{Flag, Kind, Value};
 use super::{Command, pflag};
@@ -6,8 +6,8 @@ use crate::duration::GoDuration;
 
 /// The flags of a command, its own and inherited ones, with their values.
 ///
-/// The readers (`text`, `int`, ...) panic when the command has no such flag or one of another type: a fault of the
-/// tool, which its first run shows.
+/// The getters (`text`, `int`, ...) panic if the flag does not exist or has another type. That is a bug in the tool,
+/// which the command's first run reveals.
 #[derive(Clone, Debug)]
 pub struct Values(Vec<Entry>);
 
@@ -22,9 +22,9 @@ struct Entry {
 impl Values {
     /// The flags of the last command on the path, at their defaults.
     pub(super) fn new<R>(path: &[&'static Command<R>]) -> Values {
-        let (command, above) = path.split_last().expect("the root at least");
+        let (command, ancestors) = path.split_last().expect("the path includes the root");
         let own = command.flags.iter().chain(command.persistent).map(|flag| (flag, false));
-        let inherited = above.iter().flat_map(|above| above.persistent).map(|flag| (flag, true));
+        let inherited = ancestors.iter().flat_map(|ancestors| ancestors.persistent).map(|flag| (flag, true));
         let entry = |(flag, inherited): (&'static Flag, bool)| Entry {
             flag,
             inherited,
@@ -76,12 +76,12 @@ impl Values {
         }
     }
 
-    /// Whether the flag was given, with whatever value.
+    /// Whether the flag was on the command line, even with its default value.
     pub fn given(&self, flag: &str) -> bool {
         self.entry(flag).is_some_and(|entry| entry.given)
     }
 
-    /// The flags that the command has from those above it, by name: the ones that environment variables may set.
+    /// The inherited flags, sorted by name. These are the ones that environment variables may set.
     pub fn inherited(&self) -> Vec<(&'static Flag, &Value)> {
         let mut flags: Vec<_> = self
             .0
@@ -93,10 +93,10 @@ impl Values {
         flags
     }
 
-    /// Sets a flag from elsewhere than the command line; it does not count as given.
+    /// Sets a flag from a source other than the command line, without marking it as given. Ignores unknown flags.
     ///
     /// # Errors
-    /// The value is none of the flag's type; the flag keeps the one it had.
+    /// The value is invalid for the flag's type. The flag is then unchanged.
     pub fn preset(&mut self, flag: &str, text: &str) -> Result<(), String> {
         let entry = self.0.iter_mut().find(|entry| entry.flag.name == flag);
         if let Some(entry) = entry {
@@ -131,7 +131,7 @@ impl Values {
 fn default(flag: &Flag) -> Value {
     match flag.default {
         "" => flag.kind.zero(),
-        text => flag.kind.parse(text).expect("a default is a value"),
+        text => flag.kind.parse(text).expect("a flag's default is valid"),
     }
 }
 
@@ -153,7 +153,7 @@ impl pflag::Flags for Values {
         };
         let value = entry.flag.kind.parse(text)?;
         match (&mut entry.value, value) {
-            // The first list replaces the default, the next ones add to it.
+            // The first occurrence replaces the default, and later ones append.
             (Value::List(list), Value::List(more)) if entry.given => list.extend(more),
             (slot, value) => *slot = value,
         }

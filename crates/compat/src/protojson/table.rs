@@ -1,4 +1,4 @@
-//! Names, numbers and kinds of every message, read once from the descriptors into compact tables.
+//! Lookup tables of all message types, enums and methods, built once from the descriptors.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -11,10 +11,11 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageType(pub(super) u16);
 
-/// The types of a gRPC method.
+/// The signature of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Method {
     pub request: MessageType,
+    /// The response type.
     pub answer: MessageType,
     pub client_streams: bool,
     pub server_streams: bool,
@@ -40,7 +41,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// As protobuf spells it, for error texts.
+    /// The protobuf type name, for error messages.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Bool => "bool",
@@ -61,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// 0 varint, 1 eight bytes, 2 length and bytes, 5 four bytes.
+    /// The wire type: 0 is varint, 1 is 64-bit, 2 is length-delimited, 5 is 32-bit.
     pub(super) fn wire_type(self) -> u8 {
         match self {
             Kind::String | Kind::Bytes | Kind::Message(_) => 2,
@@ -75,30 +76,30 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct Field {
     pub number: u32,
-    /// As in the .proto file; answers are written with it.
+    /// The name in the `.proto` file, which responses use.
     pub name: String,
-    /// lowerCamel; requests may use either.
+    /// The lowerCamelCase name. Requests may use either name.
     pub json_name: String,
     pub kind: Kind,
     pub repeated: bool,
-    /// Whether a zero that is there differs from nothing: members of a oneof, `optional`, messages.
+    /// Whether the field has explicit presence, so that zero differs from absent: oneof, `optional` and message fields.
     pub presence: bool,
     pub oneof: Option<u8>,
 }
 
 #[derive(Debug)]
 pub(super) struct Message {
-    /// `etcdserverpb.RangeRequest`
+    /// The full name, such as `etcdserverpb.RangeRequest`.
     pub name: String,
-    /// By number.
+    /// Sorted by field number.
     pub fields: Vec<Field>,
-    /// Full names, as error texts give them.
+    /// Full names, for error messages.
     pub oneofs: Vec<String>,
     names: HashMap<String, u8>,
 }
 
 impl Message {
-    /// The field under its JSON or proto name.
+    /// The index of the field with this JSON or proto name.
     pub(super) fn by_name(&self, name: &str) -> Option<usize> {
         self.names.get(name).map(|i| usize::from(*i))
     }
@@ -133,7 +134,7 @@ pub(super) struct Tables {
 pub(super) fn tables() -> &'static Tables {
     static TABLES: OnceLock<Tables> = OnceLock::new();
     TABLES.get_or_init(|| {
-        // Our own compiled-in descriptors: they decode, or the build is broken.
+        // The descriptors are compiled in, so a failure means a broken build.
         let set = FileDescriptorSet::decode(api::pb::DESCRIPTORS).expect("compiled-in descriptors decode");
         build(&set)
     })
@@ -154,23 +155,23 @@ pub fn message(name: &str) -> Option<MessageType> {
     tables().message_names.get(name).map(|i| MessageType(*i))
 }
 
-/// The types of a gRPC method by its path, such as `/etcdserverpb.KV/Range`.
+/// The signature of a gRPC method by its path, such as `/etcdserverpb.KV/Range`.
 pub fn method(path: &str) -> Option<Method> {
     tables().methods.get(path).copied()
 }
 
-/// Types by their name with a leading dot, as the descriptors refer to them.
+/// All types, by the names that descriptors use to refer to them: fully qualified, with a leading dot.
 #[derive(Default)]
-struct Found<'a> {
+struct Descriptors<'a> {
     messages: Vec<(String, &'a DescriptorProto, bool)>,
     enums: Vec<(String, &'a EnumDescriptorProto)>,
 }
 
-impl<'a> Found<'a> {
-    fn take(&mut self, scope: &str, message: &'a DescriptorProto, proto3: bool) {
+impl<'a> Descriptors<'a> {
+    fn collect_message(&mut self, scope: &str, message: &'a DescriptorProto, proto3: bool) {
         let name = format!("{scope}.{}", message.name());
         for nested in &message.nested_type {
-            self.take(&name, nested, proto3);
+            self.collect_message(&name, nested, proto3);
         }
         for nested in &message.enum_type {
             self.enums.push((format!("{name}.{}", nested.name()), nested));
@@ -180,26 +181,26 @@ impl<'a> Found<'a> {
 }
 
 fn build(set: &FileDescriptorSet) -> Tables {
-    let mut found = Found::default();
+    let mut descriptors = Descriptors::default();
     for file in &set.file {
         let scope = format!(".{}", file.package());
         let proto3 = file.syntax() == "proto3";
         for message in &file.message_type {
-            found.take(&scope, message, proto3);
+            descriptors.collect_message(&scope, message, proto3);
         }
-        for one in &file.enum_type {
-            found.enums.push((format!("{scope}.{}", one.name()), one));
+        for enumeration in &file.enum_type {
+            descriptors.enums.push((format!("{scope}.{}", enumeration.name()), enumeration));
         }
     }
     let message_index: HashMap<&str, u16> =
-        (0u16..).zip(&found.messages).map(|(i, (n, _, _))| (n.as_str(), i)).collect();
-    let enum_index: HashMap<&str, u16> = (0u16..).zip(&found.enums).map(|(i, (n, _))| (n.as_str(), i)).collect();
-    let messages = found
+        (0u16..).zip(&descriptors.messages).map(|(i, (n, _, _))| (n.as_str(), i)).collect();
+    let enum_index: HashMap<&str, u16> = (0u16..).zip(&descriptors.enums).map(|(i, (n, _))| (n.as_str(), i)).collect();
+    let messages = descriptors
         .messages
         .iter()
         .map(|(name, descriptor, proto3)| build_message(name, descriptor, *proto3, &message_index, &enum_index))
         .collect();
-    let enums = found
+    let enums = descriptors
         .enums
         .iter()
         .map(|(_, descriptor)| Enum {
@@ -250,10 +251,7 @@ fn build_message(
         .map(|field| build_field(field, proto3, messages, enums))
         .collect();
     fields.sort_by_key(|f| f.number);
-    assert!(
-        fields.len() <= 64,
-        "{name} has more fields than the decoder's set of seen ones holds"
-    );
+    assert!(fields.len() <= 64, "{name} has more fields than fit in the decoder's bit set");
     let mut names = HashMap::new();
     // The JSON name wins where one field's JSON name is another's proto name.
     for (i, field) in (0u8..).zip(&fields) {
@@ -292,7 +290,7 @@ fn build_field(
         Type::Bytes => Kind::Bytes,
         Type::Enum => Kind::Enum(enums[field.type_name()]),
         Type::Message => Kind::Message(messages[field.type_name()]),
-        // etcd's API has none of these; their JSON forms would be dead code here.
+        // etcd's API uses none of these types.
         Type::Float | Type::Double | Type::Group => {
             panic!("field {} has a kind that etcd's API does not use", field.name())
         }
@@ -300,7 +298,7 @@ fn build_field(
     let name = field.name().to_owned();
     let json_name = match &field.json_name {
         Some(json) => json.clone(),
-        None => camel(&name),
+        None => lower_camel_case(&name),
     };
     let repeated = field.label() == Label::Repeated;
     Field {
@@ -308,14 +306,14 @@ fn build_field(
         kind,
         repeated,
         presence: !repeated && (!proto3 || field.oneof_index.is_some() || matches!(kind, Kind::Message(_))),
-        // `optional` in proto3 is a oneof of one, by which nothing can conflict.
+        // A proto3 `optional` field is a synthetic oneof with one field, so it never conflicts.
         oneof: field.oneof_index.map(|i| u8::try_from(i).expect("few oneofs")),
         name,
         json_name,
     }
 }
 
-fn camel(name: &str) -> String {
+fn lower_camel_case(name: &str) -> String {
     let mut out = String::new();
     let mut up = false;
     for c in name.chars() {

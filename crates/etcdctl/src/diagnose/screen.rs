@@ -12,7 +12,7 @@ use ratatui::{DefaultTerminal, Frame};
 use super::members::Members;
 use super::usage::{Column, GROUPINGS, Query, Row, Usage, sample};
 use crate::exit::{ERROR, Exit};
-use crate::signals::{ENDINGS, any_of};
+use crate::signals::{TERMINATION_SIGNALS, any_of};
 
 const NUMBER_WIDTH: u16 = 9;
 const MIN_NAME_WIDTH: u16 = 35;
@@ -27,11 +27,11 @@ const KEYS: [(&str, &str); 6] = [
 
 struct Screen {
     query: Query,
-    /// The queries that were opened to get here.
+    /// The queries to which Esc returns, outermost first.
     parents: Vec<Query>,
     /// `None` until the query's first sample.
     usage: Option<Result<Usage, String>>,
-    /// `None` is by requests.
+    /// The index of the sort column; `None` sorts by requests.
     sort: Option<usize>,
     table: TableState,
     is_paused: bool,
@@ -54,7 +54,7 @@ pub async fn run(members: &Members, query: Query) -> Result<(), Exit> {
 async fn interact(terminal: &mut DefaultTerminal, members: &Members, mut screen: Screen) -> std::io::Result<()> {
     let (sender, mut events) = tokio::sync::mpsc::channel(16);
     std::thread::spawn(move || while sender.blocking_send(event::read()).is_ok() {});
-    let mut ended = std::pin::pin!(any_of(ENDINGS));
+    let mut ended = std::pin::pin!(any_of(TERMINATION_SIGNALS));
     loop {
         let (query, retries) = (screen.query.clone(), matches!(screen.usage, Some(Err(_))));
         let mut sampling = std::pin::pin!(async {
@@ -91,15 +91,15 @@ impl Screen {
         }
     }
 
-    /// The selection stays on its row when the order changes.
+    /// Shows a new sample, unless the view is paused. The selection follows its row when the order changes.
     fn show(&mut self, usage: Option<Result<Usage, String>>) {
         if self.is_paused && matches!((&self.usage, &usage), (Some(_), Some(Ok(_)))) {
             return;
         }
         let selected = self.selected().map(|row| row.name.clone());
         self.usage = usage;
-        let place = self.rows().iter().position(|row| Some(&row.name) == selected.as_ref());
-        self.table.select(place);
+        let position = self.rows().iter().position(|row| Some(&row.name) == selected.as_ref());
+        self.table.select(position);
     }
 
     fn rows(&self) -> Vec<&Row> {
@@ -124,11 +124,11 @@ impl Screen {
         match key.code {
             KeyCode::Char('q') => return Next::Quit,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Next::Quit,
-            KeyCode::Tab => return self.ask(regroup(grouping + 1)),
-            KeyCode::BackTab => return self.ask(regroup(grouping + GROUPINGS.len() - 1)),
+            KeyCode::Tab => return self.set_query(regroup(grouping + 1)),
+            KeyCode::BackTab => return self.set_query(regroup(grouping + GROUPINGS.len() - 1)),
             KeyCode::Enter => return self.open(),
             KeyCode::Esc | KeyCode::Backspace => {
-                return self.parents.pop().map_or(Next::Draw, |parent| self.ask(parent));
+                return self.parents.pop().map_or(Next::Draw, |parent| self.set_query(parent));
             }
             KeyCode::Char(' ') => self.is_paused ^= true,
             KeyCode::Right => self.sort = Some(self.sort.map_or(0, |n| (n + 1).min(self.query.columns().len() - 1))),
@@ -157,14 +157,14 @@ impl Screen {
             "prefix"
         };
         self.parents.push(self.query.clone());
-        self.ask(Query {
+        self.set_query(Query {
             by,
             prefix,
             ..self.query.clone()
         })
     }
 
-    fn ask(&mut self, query: Query) -> Next {
+    fn set_query(&mut self, query: Query) -> Next {
         self.sort = self.sort.filter(|n| *n < query.columns().len());
         (self.query, self.usage, self.table, self.is_paused) = (query, None, TableState::new(), false);
         Next::Resample
@@ -197,7 +197,7 @@ impl Screen {
         frame.render_widget(Paragraph::new(message).centered().wrap(Wrap { trim: true }), body);
     }
 
-    /// Without the opened prefix, which the title shows.
+    /// The row's label without the opened prefix, which the title shows.
     fn relative_label(&self, row: &Row) -> String {
         let is_key = ["prefix", "key"].contains(&self.query.by) && self.query.prefix.ends_with(b"/");
         let rest = row
@@ -250,7 +250,7 @@ impl Screen {
         let first = self.sort.map_or(0, |n| (n + 1).saturating_sub(fitting));
         let mut all = self.query.columns().iter().enumerate();
         let mut columns: Vec<(usize, &Column)> = all.clone().skip(first).take(fitting).collect();
-        // The last column is worth more than another if it shows a quota.
+        // If any row has a quota, the QUOTA column replaces the last one that fits.
         if self.sort.is_none() && self.rows().iter().any(|row| row.quota_percent.is_some()) {
             columns.pop();
             columns.extend(all.next_back());
@@ -303,7 +303,7 @@ impl Screen {
     }
 }
 
-/// Keeps the end of a name, in which keys differ.
+/// Truncates the start of a name, because keys differ at the end.
 fn shortened(name: &str, width: u16) -> String {
     match name.chars().count().checked_sub(usize::from(width.saturating_sub(1))) {
         None | Some(0) => format!(" {name}"),

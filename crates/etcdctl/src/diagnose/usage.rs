@@ -21,7 +21,7 @@ pub struct Query {
     pub interval: Duration,
 }
 
-/// Sizes exist only by prefix.
+/// The figures of one group. Sizes exist only when grouping by prefix.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Row {
@@ -38,7 +38,7 @@ pub struct Row {
     pub live_bytes: Option<u64>,
     pub history_bytes: Option<u64>,
     pub growth_bytes_per_second: Option<f64>,
-    /// Of the fullest quota that covers the prefix or lies within it.
+    /// The usage of the fullest quota that covers the prefix or lies within it.
     pub quota_percent: Option<f64>,
 }
 
@@ -110,7 +110,7 @@ impl Query {
         }
     }
 
-    /// A row's name for people.
+    /// A row's display name.
     pub fn label(&self, row: &Row) -> String {
         match (&*row.name, self.by) {
             ("", "user") => "(anonymous)".to_owned(),
@@ -155,7 +155,7 @@ fn stored(row: &SpaceRow) -> u64 {
     row.live_bytes + row.history_bytes
 }
 
-/// `space` is from the start and the end of so many seconds.
+/// `space` has the sizes at the start and the end of the sample, and the seconds between them.
 fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceResponse, f64)>) -> Usage {
     let (mut rows, mut other) = (BTreeMap::<&str, Row>::new(), Row::default());
     for member in traffic {
@@ -193,9 +193,9 @@ fn combine(traffic: &[TrafficResponse], space: Option<(SpaceResponse, SpaceRespo
 }
 
 /// # Errors
-/// No member gave a sample.
+/// No member returned a sample.
 pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
-    let clients = members.each().await;
+    let clients = members.clients().await;
     let sizes = SpaceRequest {
         prefix: query.prefix.clone(),
     };
@@ -204,9 +204,9 @@ pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
         prefix: query.prefix.clone(),
         duration_ms: query.interval.as_millis() as u64,
     };
-    let ask = async |(name, client): &(String, Result<client::Client, String>)| {
+    let sample_member = async |(name, client): &(String, Result<client::Client, String>)| {
         let named = |reason: String| printable(&if name.is_empty() { reason } else { format!("{name}: {reason}") });
-        let (client, begun) = (client.as_ref().map_err(|reason| named(reason.clone()))?, Instant::now());
+        let (client, started) = (client.as_ref().map_err(|reason| named(reason.clone()))?, Instant::now());
         let space = async || {
             if query.by == "prefix" {
                 client.space(&sizes).await.map(Some)
@@ -216,18 +216,21 @@ pub async fn sample(members: &Members, query: &Query) -> Result<Usage, String> {
         };
         let sampled = async {
             let start = space().await?;
-            let traffic = client.within(Some(query.interval + members.timeout())).traffic(&request).await?;
+            let traffic = client
+                .with_timeout(Some(query.interval + members.timeout()))
+                .traffic(&request)
+                .await?;
             Ok((
                 traffic,
                 start
                     .zip(space().await?)
-                    .map(|(start, end)| (start, end, begun.elapsed().as_secs_f64())),
+                    .map(|(start, end)| (start, end, started.elapsed().as_secs_f64())),
             ))
         };
         sampled.await.map_err(|error: api::Status| named(explain(&error)))
     };
     let (mut traffic, mut space, mut uncounted) = (Vec::new(), None, Vec::new());
-    for result in join_all(clients.iter().map(ask)).await {
+    for result in join_all(clients.iter().map(sample_member)).await {
         match result {
             Ok((counts, sizes)) => {
                 traffic.push(counts);

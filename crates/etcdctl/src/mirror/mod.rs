@@ -1,4 +1,4 @@
-//! `make-mirror`: copies keys to another cluster, and then every change of them.
+//! `make-mirror`: copies keys to another cluster, then follows their changes.
 
 mod quota_key;
 
@@ -18,8 +18,8 @@ use crate::settings::{Security, Settings, login};
 use crate::{Context, Run};
 use quota_key::QuotaKey;
 
-/// Keys that are read at once.
-const PAGE: i64 = 1000;
+/// The limit of each Range request of the initial copy.
+const PAGE_KEYS: i64 = 1000;
 
 /// One transaction of the initial copy, well below the default `--max-request-bytes`.
 const COPY_BYTES: usize = 512 << 10;
@@ -72,7 +72,7 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         progress: Progress::new(),
     };
     let next = match revision {
-        // From a revision on the history itself is copied.
+        // With `--rev`, replay the history from there instead of copying the current keys.
         1.. => revision,
         _ => mirror.copy_all().await? + 1,
     };
@@ -86,14 +86,14 @@ struct Mirror {
     new_prefix: String,
     quota_key: QuotaKey,
     max_operations: usize,
-    /// Of one revision, not yet sent.
+    /// The operations of the next transaction at the destination.
     operations: Vec<RequestOp>,
     copied: u64,
     progress: Progress,
 }
 
 impl Mirror {
-    /// All keys from the prefix on.
+    /// The range of the keys with the prefix.
     fn range(&self) -> (Bytes, Bytes) {
         match self.prefix.as_bytes() {
             b"" => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
@@ -106,7 +106,7 @@ impl Mirror {
         [self.new_prefix.as_bytes(), rest].concat().into()
     }
 
-    /// Copies what is there, page by page at one revision, which it returns.
+    /// Copies the current keys page by page, all at one revision, and returns that revision.
     async fn copy_all(&mut self) -> Result<i64, Exit> {
         let (mut key, range_end) = self.range();
         let (mut revision, mut settings) = (0, None);
@@ -116,7 +116,7 @@ impl Mirror {
                 .range(&RangeRequest {
                     key,
                     range_end: range_end.clone(),
-                    limit: PAGE,
+                    limit: PAGE_KEYS,
                     revision,
                     sort_target: SortTarget::Key.into(),
                     ..RangeRequest::default()
@@ -148,14 +148,14 @@ impl Mirror {
             }
         }
         self.send().await?;
-        // Last, because a prefix can be beyond its quota.
+        // The quotas go last, because a prefix can already exceed its quota.
         if settings.is_some() {
             self.quota_key.copy(settings).await;
         }
         Ok(revision)
     }
 
-    /// Copies every change from a revision on. Ends with an error alone.
+    /// Mirrors every change from `start_revision` on. Returns only on an error.
     async fn follow(&mut self, start_revision: i64) -> Exit {
         let (key, range_end) = self.range();
         let request = WatchCreateRequest {
@@ -166,20 +166,20 @@ impl Mirror {
         };
         let mut watch = Watch::new(&self.source, request);
         loop {
-            let answer = match watch.next().await {
-                Ok(answer) => answer,
+            let response = match watch.next().await {
+                Ok(response) => response,
                 Err(error) => return error.into(),
             };
-            if answer.compact_revision != 0 {
+            if response.compact_revision != 0 {
                 return Exit::new(ERROR, Error::Compacted.message());
             }
-            if answer.canceled {
-                return Exit::new(ERROR, answer.cancel_reason);
+            if response.canceled {
+                return Exit::new(ERROR, response.cancel_reason);
             }
             let mut revision = 0;
-            for event in answer.events {
+            for event in response.events {
                 let kv = event.kv.unwrap_or_default();
-                // What was one transaction stays one, as far as --max-txn-ops lets it.
+                // Each source transaction stays one transaction, unless it exceeds `--max-txn-ops`.
                 if kv.mod_revision != revision
                     && let Err(error) = self.send().await
                 {
@@ -236,7 +236,7 @@ impl Mirror {
             if !error.message.starts_with(quotas::REJECTED) {
                 return Err(error.into());
             }
-            let Some(settings) = self.quota_key.lift().await else {
+            let Some(settings) = self.quota_key.suspend().await else {
                 let advice = "if the destination's quotas are from an earlier run, delete that key there";
                 return Err(Exit::new(ERROR, format!("{} ({}: {advice})", error.message, quotas::KEY)));
             };

@@ -1,4 +1,4 @@
-//! Members, alarms, leadership and downgrades.
+//! Output of members, alarms, leadership transfers and downgrades.
 
 use api::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, Member, MemberListResponse, ResponseHeader};
 use compat::{protojson, table};
@@ -16,12 +16,12 @@ answers! {
     DowngradeResponse DowngradeResponse: false;
 }
 
-/// As members' ids are written everywhere: hexadecimal, without zeros before it.
+/// Formats a member ID as etcd does: hexadecimal, without leading zeros.
 pub fn member_id(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// An alarm as `alarm list` and the errors of `endpoint status` show it.
+/// Formats an alarm as etcd does in `alarm list` and in the errors of `endpoint status`.
 pub fn alarm_text(alarm: &AlarmMember) -> String {
     format!("memberID:{}  alarm:{}", alarm.member_id, alarm_name(alarm.alarm))
 }
@@ -69,7 +69,6 @@ impl Answer for MemberListResponse {
 
 const MEMBER_COLUMNS: &[&str] = &["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
 
-/// A row a member.
 fn members_table(members: &[Member]) -> Vec<Vec<String>> {
     let row = |member: &Member| {
         vec![
@@ -85,35 +84,35 @@ fn members_table(members: &[Member]) -> Vec<Vec<String>> {
 }
 
 impl Printer {
-    pub fn alarms(&self, answer: &AlarmResponse) -> Result<(), Exit> {
-        self.answer(answer, |out| {
-            let lines: String = answer.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect();
+    pub fn alarms(&self, response: &AlarmResponse) -> Result<(), Exit> {
+        self.response(response, |out| {
+            let lines: String = response.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect();
             out.extend_from_slice(lines.as_bytes());
         })
     }
 
-    pub fn members(&self, answer: &MemberListResponse) -> Result<(), Exit> {
-        let rows = members_table(&answer.members);
+    pub fn members(&self, response: &MemberListResponse) -> Result<(), Exit> {
+        let rows = members_table(&response.members);
         match self.format {
             Format::Table => out(table::draw(MEMBER_COLUMNS, &rows, self.style).as_bytes()),
-            // The only JSON in which `--hex` means the ids.
-            Format::Json if self.hex => out(&members_hex_json(answer)),
-            _ => return self.answer(answer, |out| out.extend_from_slice(super::endpoint::lines(&rows).as_bytes())),
+            // The only JSON output that `--hex` affects: IDs become hexadecimal strings.
+            Format::Json if self.hex => out(&members_hex_json(response)),
+            _ => return self.response(response, |out| out.extend_from_slice(super::endpoint::lines(&rows).as_bytes())),
         }
         Ok(())
     }
 }
 
-fn members_hex_json(answer: &MemberListResponse) -> Vec<u8> {
+fn members_hex_json(response: &MemberListResponse) -> Vec<u8> {
     let mut text = Vec::new();
     let kind = protojson::message("etcdserverpb.MemberListResponse").expect("the API has this message");
-    protojson::encode_struct(kind, &answer.encode_to_vec(), &mut text).expect("what was just encoded is a message");
+    protojson::encode_struct(kind, &response.encode_to_vec(), &mut text).expect("the message was just encoded");
     let mut text = String::from_utf8_lossy(&text).into_owned();
     for name in ["cluster_id", "member_id", "ID"] {
         let mut done = String::new();
-        let begin = format!("\"{name}\":");
-        while let Some(at) = text.find(&begin) {
-            let rest = text.split_off(at + begin.len());
+        let marker = format!("\"{name}\":");
+        while let Some(at) = text.find(&marker) {
+            let rest = text.split_off(at + marker.len());
             let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
             let id: u64 = rest[..digits].parse().unwrap_or_default();
             done += &format!("{text}\"{id:x}\"");

@@ -1,21 +1,21 @@
-//! What each endpoint said: health, status, hash.
+//! Output of `endpoint health`, `endpoint status` and `endpoint hashkv`.
 
 use api::pb::etcdserverpb::{HashKvResponse, StatusResponse};
 use compat::{gojson, sizes, table};
 
-use super::{Fields, Format, Printer, complain, json, member_id, out};
+use super::{Fields, Format, Printer, json, member_id, out, to_stderr};
 use crate::exit::Exit;
 
-/// Rows as people read them without a table: a line each, with commas.
+/// The `simple` form of a table: one comma-separated line per row.
 pub fn lines(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join(", ") + "\n").collect()
 }
 
-/// Whether an endpoint works.
+/// The result of one endpoint's health check.
 pub struct Health {
     pub endpoint: String,
     pub took: String,
-    /// Why it does not; empty if it does.
+    /// Empty if the endpoint is healthy.
     pub error: String,
 }
 
@@ -58,7 +58,7 @@ impl Printer {
                     match error.as_str() {
                         "" => out(format!("{endpoint} is healthy: successfully committed proposal: took = {took}\n")
                             .as_bytes()),
-                        error => complain(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}\n")),
+                        error => to_stderr(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}\n")),
                     }
                 }
                 Ok(())
@@ -70,7 +70,7 @@ impl Printer {
                 };
                 self.table(HEALTH_COLUMNS, &list.iter().map(row).collect::<Vec<_>>())
             }
-            _ => self.each(
+            _ => self.print_list(
                 list,
                 |health| {
                     let error = match health.error.as_str() {
@@ -100,7 +100,7 @@ impl Printer {
                 let json = |member: &MemberStatus| {
                     member_json(&member.endpoint, "Status", &json("StatusResponse", &member.status))
                 };
-                return self.each(list, json, status_fields);
+                return self.print_list(list, json, status_fields);
             }
         }
         Ok(())
@@ -115,7 +115,7 @@ impl Printer {
             Format::Simple => out(lines(&rows).as_bytes()),
             Format::Table => return self.table(HASH_COLUMNS, &rows),
             _ => {
-                return self.each(
+                return self.print_list(
                     list,
                     |member| member_json(&member.endpoint, "HashKV", &json("HashKVResponse", &member.hash)),
                     |HashKv { endpoint, hash }, fields| {
@@ -135,16 +135,21 @@ impl Printer {
         Ok(())
     }
 
-    /// A JSON list, or fields with an empty line behind each.
-    fn each<T>(&self, list: &[T], json: impl Fn(&T) -> String, fields: impl Fn(&T, &mut Fields)) -> Result<(), Exit> {
+    /// Prints a JSON array, or each item's fields followed by an empty line.
+    fn print_list<T>(
+        &self,
+        list: &[T],
+        json: impl Fn(&T) -> String,
+        fields: impl Fn(&T, &mut Fields),
+    ) -> Result<(), Exit> {
         match self.format {
-            // Go prints a list that nothing was put into so.
+            // Go encodes a nil slice as `null`.
             Format::Json if list.is_empty() => out(b"null\n"),
             Format::Json => out(format!("[{}]\n", list.iter().map(json).collect::<Vec<_>>().join(",")).as_bytes()),
             Format::Fields => {
                 let mut text = Fields::new(self.hex);
-                for one in list {
-                    fields(one, &mut text);
+                for item in list {
+                    fields(item, &mut text);
                     text.text.push('\n');
                 }
                 out(text.text.as_bytes());
@@ -155,9 +160,9 @@ impl Printer {
     }
 }
 
-fn member_json(endpoint: &str, name: &str, answer: &[u8]) -> String {
-    let answer = String::from_utf8_lossy(answer);
-    format!("{{\"Endpoint\":{},\"{name}\":{answer}}}", gojson::encode(&endpoint))
+fn member_json(endpoint: &str, name: &str, response: &[u8]) -> String {
+    let response = String::from_utf8_lossy(response);
+    format!("{{\"Endpoint\":{},\"{name}\":{response}}}", gojson::encode(&endpoint))
 }
 
 fn status_row(MemberStatus { endpoint, status }: &MemberStatus) -> Vec<String> {

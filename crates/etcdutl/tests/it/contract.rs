@@ -1,4 +1,4 @@
-//! Commands and flags are those of etcd 3.7.1, from the contract's tables.
+//! Compares the commands and flags with the contract tables of etcd 3.7.1.
 
 use std::collections::BTreeSet;
 
@@ -27,21 +27,21 @@ fn flag_row(command: &str, flag: &Flag) -> [String; 6] {
     [command, flag.name, &letter, flag.kind.name(), default, required].map(str::to_owned)
 }
 
-fn collect(command: &Command<Run>, above: &str, usages: &mut BTreeSet<String>, flags: &mut BTreeSet<[String; 6]>) {
-    let path = format!("{above}{}", command.name());
-    usages.insert(format!("{above}{}", command.usage));
+fn collect(command: &Command<Run>, parent: &str, usages: &mut BTreeSet<String>, flags: &mut BTreeSet<[String; 6]>) {
+    let path = format!("{parent}{}", command.name());
+    usages.insert(format!("{parent}{}", command.usage));
     flags.extend(command.flags.iter().map(|flag| flag_row(&path, flag)));
-    for below in command.commands {
-        collect(below, &format!("{path} "), usages, flags);
+    for subcommand in command.commands {
+        collect(subcommand, &format!("{path} "), usages, flags);
     }
 }
 
-/// What etcd does not have: commands, and flags of commands that it has.
+/// Quorate's additions: commands, and flags of etcd's commands.
 const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover", "etcdutl snapshot usage"];
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
 #[test]
-fn commands_and_flags() {
+fn commands_and_flags_match_etcd() {
     let (mut usages, mut flags) = (BTreeSet::new(), BTreeSet::new());
     collect(&ETCDUTL, "", &mut usages, &mut flags);
     flags.extend(ETCDUTL.persistent.iter().map(|flag| flag_row("(global)", flag)));
@@ -53,7 +53,7 @@ fn commands_and_flags() {
         .map(|row| std::array::from_fn(|at| row[at].clone()))
         .collect();
     assert_eq!(flags, theirs);
-    // `help` and `__complete` come with the framework.
+    // cobra adds `help` and `__complete` itself.
     let theirs = rows("etcdutl-commands.tsv").into_iter().map(|row| row[1].clone());
     let theirs: BTreeSet<String> = theirs.filter(|usage| !usage.contains(" help") && !usage.contains("__")).collect();
     usages.remove("etcdutl");

@@ -1,10 +1,10 @@
-//! Restores, and the other commands, on files that real etcd wrote, on damaged ones, and through power cuts.
+//! Tests of restore and the other commands: on files that etcd wrote, on corrupt files, and with power losses.
 
 mod backup;
 mod contract;
-mod cuts;
-mod damage;
+mod crashes;
+mod failures;
 mod fixtures;
+mod golden;
 mod recover;
-mod replay;
-mod restored;
+mod restore_compat;

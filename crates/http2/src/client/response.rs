@@ -1,4 +1,4 @@
-//! A response's header lists: how far the call came, and with which status it ends.
+//! Parses response headers and trailers, and maps them and stream resets to a gRPC status.
 
 use crate::frame::ErrorCode;
 use crate::grpc;
@@ -16,19 +16,19 @@ pub(super) struct ResponseHead {
 }
 
 impl ResponseHead {
-    /// The status that a list with END_STREAM gives.
+    /// The call's status, if this header list carried `END_STREAM`.
     pub(super) fn status(&self) -> Result<(), Status> {
         match self.code {
             Some(0) => Ok(()),
             Some(code) => Err(Status::new(Code(code), self.message.clone())),
             None => Err(self
-                .refusal()
+                .non_grpc_error()
                 .unwrap_or_else(|| Status::new(Code::INTERNAL, "server closed the stream without sending trailers"))),
         }
     }
 
-    /// The status for headers that no gRPC server sends.
-    pub(super) fn refusal(&self) -> Option<Status> {
+    /// The error for a response that is not gRPC, by its HTTP status or content type.
+    pub(super) fn non_grpc_error(&self) -> Option<Status> {
         match self.http_status {
             Some(200) if self.is_grpc => None,
             Some(200) => Some(Status::new(Code::UNKNOWN, "unexpected content-type of the response")),
@@ -73,7 +73,7 @@ impl HeaderSink for ResponseHead {
     }
 }
 
-/// The status of a call that the server resets.
+/// Maps the error code of the server's `RST_STREAM` to a gRPC status.
 pub(super) fn reset_status(code: ErrorCode) -> Status {
     let (grpc, name) = match code {
         ErrorCode::NO_ERROR => (Code::INTERNAL, "NO_ERROR"),

@@ -1,12 +1,12 @@
-//! Reads header blocks. Every byte comes from outside: lengths are checked, and the dynamic table is bounded by what we
-//! announced.
+//! Decodes header blocks. The input is untrusted: all lengths are checked, and the dynamic table cannot exceed the
+//! advertised size.
 
 use bytes::Bytes;
 
 use super::huffman;
-use super::table::{Dynamic, Entry, Known, STATIC};
+use super::table::{DynamicTable, Entry, Known, STATIC};
 
-/// Why a header block cannot be read; the connection ends with `COMPRESSION_ERROR`.
+/// A malformed header block. It closes the connection with `COMPRESSION_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HpackError {
     #[error("header block ends inside a field")]
@@ -21,7 +21,7 @@ pub(crate) enum HpackError {
     TableSize,
 }
 
-/// A name or value: shared with a table, or lying in the block.
+/// A header name or value, borrowed from a table entry or from the decoder's scratch buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Text<'a> {
     bytes: &'a [u8],
@@ -44,20 +44,20 @@ impl<'a> Text<'a> {
         self.bytes
     }
 
-    /// Copies only what no table holds.
+    /// Shares the bytes of a table entry, and copies any others.
     pub(crate) fn to_bytes(self) -> Bytes {
         self.shared.map_or_else(|| Bytes::copy_from_slice(self.bytes), Bytes::clone)
     }
 }
 
-/// Takes the fields of a block in their order.
+/// Receives the fields of a block, in order.
 pub(crate) trait HeaderSink {
     fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>);
 }
 
-/// One direction's state.
+/// The HPACK state for a connection's incoming headers.
 pub(crate) struct Decoder {
-    table: Dynamic,
+    table: DynamicTable,
     /// The largest table that the peer may use.
     table_limit: usize,
     name: Vec<u8>,
@@ -67,32 +67,32 @@ pub(crate) struct Decoder {
 impl Decoder {
     pub(crate) fn new(table_limit: usize) -> Decoder {
         Decoder {
-            table: Dynamic::new(table_limit),
+            table: DynamicTable::new(table_limit),
             table_limit,
             name: Vec::new(),
             value: Vec::new(),
         }
     }
 
-    /// Decodes a whole block. `Ok(false)`: the list is larger than `list_limit` (as RFC 9113 6.5.2 counts); then the
-    /// sink has seen only its beginning, but the table is in step with the peer's.
+    /// Decodes a complete block. Returns `Ok(false)` if the header list exceeds `list_limit` (RFC 9113 6.5.2). The sink
+    /// then has only the fields that fit, but the dynamic table stays in sync with the peer's.
     ///
     /// # Errors
-    /// When the block is malformed: the connection cannot go on.
+    /// If the block is malformed. This is a connection error.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
         list_limit: usize,
         sink: &mut impl HeaderSink,
     ) -> Result<bool, HpackError> {
-        let mut left = list_limit;
-        let mut within = true;
+        let mut remaining = list_limit;
+        let mut within_limit = true;
         let mut at_start = true;
         while let Some(&first) = block.first() {
             let size = if first & 0x80 != 0 {
                 let index = integer(&mut block, 7)?;
                 let entry = self.entry(index)?;
-                if within && entry.size() <= left {
+                if within_limit && entry.size() <= remaining {
                     sink.field(entry.known, Text::shared(&entry.name), Text::shared(&entry.value));
                 }
                 entry.size()
@@ -105,22 +105,22 @@ impl Decoder {
                 continue;
             } else {
                 let indexed = first & 0x40 != 0;
-                self.literal(&mut block, indexed, left, within, sink)?
+                self.literal(&mut block, indexed, remaining, within_limit, sink)?
             };
             at_start = false;
-            within &= size <= left;
-            left = left.saturating_sub(size);
+            within_limit &= size <= remaining;
+            remaining = remaining.saturating_sub(size);
         }
-        Ok(within)
+        Ok(within_limit)
     }
 
-    /// A literal field; gives its size.
+    /// Decodes a literal field, and returns its size.
     fn literal(
         &mut self,
         block: &mut &[u8],
         indexed: bool,
-        left: usize,
-        within: bool,
+        remaining: usize,
+        within_limit: bool,
         sink: &mut impl HeaderSink,
     ) -> Result<usize, HpackError> {
         let index = integer(block, if indexed { 6 } else { 4 })?;
@@ -136,9 +136,9 @@ impl Decoder {
         let name = from_table.as_ref().map_or(Text::plain(&self.name), Text::shared);
         let known = Known::of(name.as_slice(), &self.value);
         let size = name.as_slice().len() + self.value.len() + 32;
-        let wanted = within && size <= left;
+        let emit = within_limit && size <= remaining;
         if !indexed {
-            if wanted {
+            if emit {
                 sink.field(known, name, Text::plain(&self.value));
             }
             return Ok(size);
@@ -148,7 +148,7 @@ impl Decoder {
             name: name.to_bytes(),
             value: Bytes::copy_from_slice(&self.value),
         };
-        if wanted {
+        if emit {
             sink.field(known, Text::shared(&entry.name), Text::shared(&entry.value));
         }
         self.table.insert(entry);

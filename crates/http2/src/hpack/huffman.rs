@@ -1,8 +1,8 @@
 //! The static Huffman code of RFC 7541 appendix B.
 //!
-//! The code is canonical (codes of a length are consecutive, in symbol order), so the lengths alone define it. Decoding
-//! looks ten bits up at once, which covers all of ASCII but a few signs; longer codes are found by comparing with the
-//! first code of each length.
+//! The code is canonical (codes of one length are consecutive, in symbol order), so the lengths alone define it. The
+//! decoder looks up ten bits at a time, which covers printable ASCII except for a few symbols. It finds longer codes by
+//! comparing the input with the upper bound of each length.
 
 use super::HpackError;
 
@@ -29,18 +29,18 @@ const LENGTHS: [u8; 257] = [
 ];
 
 const EOS: u16 = 256;
-const LONGEST: usize = 30;
+const MAX_CODE_BITS: usize = 30;
 const FAST_BITS: usize = 10;
 
 struct Tables {
     /// Symbols by code.
     symbols: [u16; 257],
-    /// By length: where its symbols start in `symbols`, its first code, and the first 32-bit window above all codes of
-    /// the length.
-    offset: [u16; LONGEST + 1],
-    first: [u32; LONGEST + 1],
-    limit: [u64; LONGEST + 1],
-    /// By the next ten bits: symbol and length of a short code (length 0: a longer one).
+    /// Indexed by code length: the position of the first symbol in `symbols`, the first code, and the exclusive upper
+    /// bound of the codes, left-aligned in 32 bits.
+    offset: [u16; MAX_CODE_BITS + 1],
+    first: [u32; MAX_CODE_BITS + 1],
+    limit: [u64; MAX_CODE_BITS + 1],
+    /// Indexed by the next ten bits: the symbol and length of a short code. Length 0 means a longer code.
     fast: [(u8, u8); 1 << FAST_BITS],
     /// Each symbol's code.
     codes: [u32; 257],
@@ -51,16 +51,16 @@ static TABLES: Tables = build();
 const fn build() -> Tables {
     let mut t = Tables {
         symbols: [0; 257],
-        offset: [0; LONGEST + 1],
-        first: [0; LONGEST + 1],
-        limit: [0; LONGEST + 1],
+        offset: [0; MAX_CODE_BITS + 1],
+        first: [0; MAX_CODE_BITS + 1],
+        limit: [0; MAX_CODE_BITS + 1],
         fast: [(0, 0); 1 << FAST_BITS],
         codes: [0; 257],
     };
     let mut code: u32 = 0;
     let mut placed = 0;
     let mut len = 1;
-    while len <= LONGEST {
+    while len <= MAX_CODE_BITS {
         code <<= 1;
         t.offset[len] = placed as u16;
         t.first[len] = code;
@@ -88,14 +88,14 @@ const fn build() -> Tables {
     t
 }
 
-/// Appends the decoded text of `coded` to `out`.
+/// Decodes `encoded` and appends the result to `out`.
 ///
 /// # Errors
 /// On EOS inside the text, and on padding that is longer than 7 bits or not all ones.
-pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> {
-    out.reserve(coded.len() * 8 / 5 + 1);
-    let mut rest = coded;
-    // The next `bits` bits of the text, left-aligned; ones below them, as padding has.
+pub(super) fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> {
+    out.reserve(encoded.len() * 8 / 5 + 1);
+    let mut rest = encoded;
+    // The next `bits` bits of the input, left-aligned. The lower bits are ones, like padding.
     let mut window: u64 = u64::MAX;
     let mut bits: u32 = 0;
     loop {
@@ -110,7 +110,7 @@ pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> 
         if bits == 0 {
             return Ok(());
         }
-        let (symbol, len) = next(window);
+        let (symbol, len) = next_symbol(window);
         if u32::from(len) > bits {
             return if bits < 8 && window == u64::MAX {
                 Ok(())
@@ -128,34 +128,34 @@ pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), HpackError> 
 }
 
 /// The symbol that the window starts with, and its length.
-fn next(window: u64) -> (u16, u8) {
+fn next_symbol(window: u64) -> (u16, u8) {
     let (symbol, len) = TABLES.fast[(window >> (64 - FAST_BITS)) as usize];
     if len != 0 {
         return (u16::from(symbol), len);
     }
     let high = window >> 32;
-    for len in FAST_BITS + 1..LONGEST {
+    for len in FAST_BITS + 1..MAX_CODE_BITS {
         if high < TABLES.limit[len] {
-            return at(high, len);
+            return symbol_at(high, len);
         }
     }
-    at(high, LONGEST)
+    symbol_at(high, MAX_CODE_BITS)
 }
 
-fn at(high: u64, len: usize) -> (u16, u8) {
+fn symbol_at(high: u64, len: usize) -> (u16, u8) {
     let index = (high >> (32 - len)) as u32 - TABLES.first[len];
     (TABLES.symbols[usize::from(TABLES.offset[len]) + index as usize], len as u8)
 }
 
-/// Length of `text` when coded, in bytes.
-pub(super) fn coded_len(text: &[u8]) -> usize {
+/// The Huffman-encoded length of `text`, in bytes.
+pub(super) fn encoded_len(text: &[u8]) -> usize {
     text.iter()
         .map(|&byte| usize::from(LENGTHS[usize::from(byte)]))
         .sum::<usize>()
         .div_ceil(8)
 }
 
-/// Appends the code of `text`.
+/// Encodes `text` and appends the result to `out`.
 pub(super) fn encode(text: &[u8], out: &mut Vec<u8>) {
     let mut window: u64 = 0;
     let mut bits = 0;

@@ -1,6 +1,6 @@
-//! The server's side of a connection: requests become calls of the service, their answers become frames.
+//! The server side of a connection: dispatches frames, enforces the keepalive policy, and shuts down gracefully.
 //!
-//! `request` reads header lists, `call` runs the handlers, `respond` sends what they answer; this file joins them.
+//! `request` parses headers, `call` runs the handlers, and `respond` sends their responses.
 
 mod call;
 mod request;
@@ -17,26 +17,26 @@ use crate::deadlines::Deadlines;
 use crate::driver::{Driver, KeepAlive, Role};
 use crate::frame::{self, ErrorCode, MAX_STREAM_ID};
 use crate::ready::Ready;
-use crate::wire::{Event, Fault, Limits, Side, Wire};
+use crate::wire::{Event, H2Error, Limits, Side, Wire};
 use crate::{Config, Connection, HttpHandler, Service, Status};
 use call::Call;
-use request::Head;
+use request::RequestHead;
 
-/// Pings that come too fast in a row before the connection ends.
+/// One more strike than this closes the connection, as in grpc-go.
 const MAX_PING_STRIKES: u32 = 2;
-/// How often an idle connection may ping (grpc-go's `defaultPingTimeout`).
+/// The minimum interval between client pings while no call is open (grpc-go's `defaultPingTimeout`).
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// The ping between the two GOAWAYs of a graceful end, and how long its answer may take.
+/// The payload and timeout of the ping between the two GOAWAY frames of a graceful shutdown.
 const DRAIN_PING: [u8; 8] = *b"goawaypi";
 const DRAIN_PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a peer may go on with a request that is answered already.
-const LINGER: Duration = Duration::from_secs(1);
-/// How many such requests may be there.
-const MOST_LINGERING: usize = 1000;
+/// How long a client may keep sending a request whose response is complete.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of such streams per connection. Further ones are reset immediately.
+const MAX_LINGERING: usize = 1000;
 
-/// Serves one connection until it ends, in the calling task. `connection` is handed to each call. When `shutdown` ends,
-/// the peer is told to go away, open calls are finished, and the connection is closed. Dropping the future drops all
-/// calls.
+/// Serves one connection in the calling task until it closes. Each call receives `connection`. When `shutdown`
+/// completes, the server sends GOAWAY, finishes the open calls, and closes the connection. Dropping the future drops
+/// all calls.
 pub async fn serve_connection<IO, S, H>(
     io: IO,
     config: Arc<Config>,
@@ -58,17 +58,18 @@ pub async fn serve_connection<IO, S, H>(
     let handshake_timeout = config.handshake_timeout;
     let server = Server::new(config, connection, service, http, ready.clone());
     let driver = Driver::new(io, server, ready, keepalive, Some(shutdown)).expect_preface(handshake_timeout);
-    // The driver bounds its own work a poll; tokio's budget would only make handlers wait that are ready.
+    // The driver bounds its own work per poll. Tokio's cooperative budget would only delay handlers that are ready.
     tokio::task::unconstrained(driver).await;
 }
 
-/// How far a graceful end came.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Drain {
-    No,
-    /// New calls are still taken: they may have been on their way. Until the ping is answered, or the moment has come.
-    Asked(Instant),
-    Told,
+    NotStarted,
+    /// New streams are still accepted, because they may have been in flight. Lasts until the ping is acknowledged or
+    /// this deadline passes.
+    FirstGoAwaySent(Instant),
+    FinalGoAwaySent,
 }
 
 struct Pings {
@@ -83,9 +84,9 @@ struct Server<S, H> {
     connection: Connection,
     service: Arc<S>,
     http: Arc<H>,
-    head: Head,
+    head: RequestHead,
     deadlines: Deadlines,
-    /// Streams of calls that are over, but not for their peer.
+    /// The number of streams whose response is complete, but which the client has not half-closed.
     lingering: usize,
     pings: Pings,
     drain: Drain,
@@ -113,11 +114,11 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             connection,
             service,
             http,
-            head: Head::default(),
+            head: RequestHead::default(),
             deadlines: Deadlines::default(),
             lingering: 0,
             pings: Pings { last: None, strikes: 0 },
-            drain: Drain::No,
+            drain: Drain::NotStarted,
         }
     }
 
@@ -125,16 +126,16 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         self.wire.streams.len() - self.lingering
     }
 
-    /// Judges a ping as grpc-go's enforcement policy does.
-    fn on_ping(&mut self) -> Result<(), Fault> {
+    /// Applies grpc-go's keepalive enforcement policy to a client ping.
+    fn on_ping(&mut self) -> Result<(), H2Error> {
         let now = self.wire.now;
         let last = self.pings.last.replace(now);
         if std::mem::take(&mut self.wire.sent_since_ping) {
             self.pings.strikes = 0;
             return Ok(());
         }
-        let judged_idle = self.open_calls() == 0 && !self.config.keepalive_without_streams;
-        let interval = if judged_idle {
+        let use_idle_interval = self.open_calls() == 0 && !self.config.keepalive_without_streams;
+        let interval = if use_idle_interval {
             IDLE_PING_INTERVAL
         } else {
             self.config.keepalive_min_interval
@@ -143,14 +144,14 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             self.pings.strikes += 1;
         }
         if self.pings.strikes > MAX_PING_STRIKES {
-            return Err(Fault::Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
+            return Err(H2Error::Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
         }
         Ok(())
     }
 
-    /// The second half of a graceful end: from here on no new call is taken.
-    fn tell_last_stream(&mut self) {
-        self.drain = Drain::Told;
+    /// Announces the last stream that will be served. Later streams are refused.
+    fn send_final_goaway(&mut self) {
+        self.drain = Drain::FinalGoAwaySent;
         let last = self.wire.last_peer_stream;
         frame::put_goaway(self.wire.out.buffer(), last, ErrorCode::NO_ERROR, b"");
     }
@@ -163,7 +164,7 @@ impl<S: Service, H: HttpHandler> Role for Server<S, H> {
         &mut self.wire
     }
 
-    fn event(&mut self, event: Event<'_>) -> Result<(), Fault> {
+    fn on_event(&mut self, event: Event<'_>) -> Result<(), H2Error> {
         match event {
             Event::Headers {
                 id,
@@ -173,72 +174,72 @@ impl<S: Service, H: HttpHandler> Role for Server<S, H> {
             } => self.on_headers(id, target, end_stream, &block),
             Event::Data { slot, data, end_stream } => self.on_data(slot, data, end_stream),
             Event::Reset { slot, .. } => {
-                self.give_up(slot, Status::canceled());
+                self.abort(slot, Status::canceled());
                 Ok(())
             }
             Event::Ping => self.on_ping(),
-            Event::PingAck(DRAIN_PING) if matches!(self.drain, Drain::Asked(_)) => {
-                self.tell_last_stream();
+            Event::PingAck(DRAIN_PING) if matches!(self.drain, Drain::FirstGoAwaySent(_)) => {
+                self.send_final_goaway();
                 Ok(())
             }
             Event::PingAck(_) | Event::Settings | Event::GoAway { .. } | Event::Nothing => Ok(()),
         }
     }
 
-    fn stream_fault(&mut self, id: u32, _code: ErrorCode) {
+    fn on_stream_error(&mut self, id: u32, _code: ErrorCode) {
         if let Some(slot) = self.wire.streams.find(id) {
-            self.give_up(slot, Status::canceled());
+            self.abort(slot, Status::canceled());
         }
     }
 
-    fn woken(&mut self, slot: u32) {
-        self.run(slot);
+    fn on_wake(&mut self, slot: u32) {
+        self.poll_call(slot);
     }
 
-    fn pump(&mut self, slot: u32) {
+    fn on_writable(&mut self, slot: u32) {
         self.respond(slot);
     }
 
-    fn next_time(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let drain = match self.drain {
-            Drain::Asked(until) => Some(until),
+            Drain::FirstGoAwaySent(until) => Some(until),
             _ => None,
         };
-        [self.deadlines.next(), drain, self.wire.probe.next_time()]
+        [self.deadlines.next(), drain, self.wire.bdp_ack.next_deadline()]
             .into_iter()
             .flatten()
             .min()
     }
 
-    fn on_time(&mut self, now: Instant) {
-        self.wire.probe.on_time(now, &mut self.wire.out);
+    fn on_timer(&mut self, now: Instant) {
+        self.wire.bdp_ack.on_timer(now, &mut self.wire.out);
         while let Some((slot, id)) = self.deadlines.pop(now) {
             self.on_deadline(slot, id, now);
         }
-        if let Drain::Asked(until) = self.drain
+        if let Drain::FirstGoAwaySent(until) = self.drain
             && until <= now
         {
-            self.tell_last_stream();
+            self.send_final_goaway();
         }
     }
 
     fn shutdown(&mut self) {
-        if self.drain != Drain::No {
+        if self.drain != Drain::NotStarted {
             return;
         }
         let out = self.wire.out.buffer();
         frame::put_goaway(out, MAX_STREAM_ID, ErrorCode::NO_ERROR, b"");
         frame::put_ping(out, false, &DRAIN_PING);
-        self.drain = Drain::Asked(Instant::now() + DRAIN_PING_TIMEOUT);
+        self.drain = Drain::FirstGoAwaySent(Instant::now() + DRAIN_PING_TIMEOUT);
     }
 
     fn is_done(&mut self) -> bool {
-        self.drain == Drain::Told && self.open_calls() == 0
+        self.drain == Drain::FinalGoAwaySent && self.open_calls() == 0
     }
 
-    fn end(&mut self, _why: &str) {
+    fn end(&mut self, _reason: &str) {
         for slot in self.wire.streams.occupied() {
-            self.give_up(slot, Status::canceled());
+            self.abort(slot, Status::canceled());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A request's header list, checked as RFC 9113 8 and gRPC ask for.
+//! Parses and validates request headers, according to RFC 9113 section 8 and the gRPC protocol.
 
 use std::time::Duration;
 
@@ -8,34 +8,34 @@ use crate::grpc;
 use crate::hpack::{HeaderSink, Known, Text};
 use crate::{Code, Metadata, Status};
 
-/// What a request asks for. One lives as long as its connection and is filled anew for each request.
+/// The parsed headers or trailers of a request. A connection has one, and refills it for each header block.
 #[derive(Default)]
-pub(super) struct Head {
+pub(super) struct RequestHead {
     pub method: Option<Bytes>,
     pub scheme: Option<Bytes>,
     pub path: Option<Bytes>,
     pub authority: Option<Bytes>,
     pub is_grpc: bool,
     pub timeout: Option<Duration>,
-    /// What is wrong with a field that gRPC reads, and the HTTP status that grpc-go gives it.
-    pub refusal: Option<(u16, Status)>,
-    /// `grpc-encoding`, unless it stands for none.
+    /// The error for an invalid gRPC header, with the HTTP status that grpc-go uses for it.
+    pub rejection: Option<(u16, Status)>,
+    /// `grpc-encoding`, unless it is empty or `identity`.
     pub encoding: Option<Bytes>,
     pub content_length: Option<u64>,
     pub metadata: Metadata,
-    /// Fields that only other handlers see.
+    /// Fields that are excluded from gRPC metadata, but passed to the HTTP handler.
     pub protocol_fields: Metadata,
     has_fields: bool,
     has_pseudo: bool,
     malformed: bool,
 }
 
-impl Head {
+impl RequestHead {
     pub(super) fn clear(&mut self) {
-        *self = Head::default();
+        *self = RequestHead::default();
     }
 
-    /// Whether the list cannot be a request, or not one that has no body.
+    /// Whether the fields are invalid as request headers. With `end_stream`, they must not announce a body.
     pub(super) fn is_malformed(&self, end_stream: bool) -> bool {
         let is_connect = self.method.as_deref() == Some(b"CONNECT");
         let lacks_body = end_stream && self.content_length.is_some_and(|length| length > 0);
@@ -44,32 +44,33 @@ impl Head {
         self.malformed || lacks_field || lacks_body || is_connect
     }
 
-    /// Whether the list cannot be trailers.
+    /// Whether the fields are invalid as trailers.
     pub(super) fn is_malformed_as_trailers(&self) -> bool {
         self.malformed || self.has_pseudo
     }
 
-    fn refuse(&mut self, why: Result<(), String>) {
-        if let Err(why) = why {
-            self.refusal = Some((400, Status::new(Code::INTERNAL, why)));
+    fn reject_on_error(&mut self, error: Result<(), String>) {
+        if let Err(error) = error {
+            self.rejection = Some((400, Status::new(Code::INTERNAL, error)));
         }
     }
 
-    /// What comes near a gRPC type is a mistake of a gRPC client. Others are no business of gRPC.
+    /// A type that contains `application/grpc` but is not valid gRPC gets a gRPC error. Other types go to the HTTP
+    /// handler.
     fn content_type(&mut self, text: &[u8]) {
         if grpc::is_grpc(text) {
             self.is_grpc = true;
         } else if !self.is_grpc && text.windows(grpc::CONTENT_TYPE.len()).any(|part| part == grpc::CONTENT_TYPE) {
-            let why = format!("invalid gRPC request content-type {}", grpc::quoted(text));
+            let message = format!("invalid gRPC request content-type {}", grpc::quoted(text));
             self.is_grpc = true;
-            self.refusal = Some((415, Status::new(Code::INVALID_ARGUMENT, why)));
+            self.rejection = Some((415, Status::new(Code::INVALID_ARGUMENT, message)));
         }
     }
 
     fn pseudo(&mut self, known: Known, value: Text<'_>) {
         self.malformed |= self.has_fields;
         self.has_pseudo = true;
-        let place = match known {
+        let slot = match known {
             Known::Method => &mut self.method,
             Known::Scheme => &mut self.scheme,
             Known::Path => &mut self.path,
@@ -79,11 +80,11 @@ impl Head {
                 return;
             }
         };
-        self.malformed |= place.replace(value.to_bytes()).is_some();
+        self.malformed |= slot.replace(value.to_bytes()).is_some();
     }
 }
 
-impl HeaderSink for Head {
+impl HeaderSink for RequestHead {
     fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>) {
         if known.is_pseudo() {
             return self.pseudo(known, value);
@@ -93,16 +94,16 @@ impl HeaderSink for Head {
         match known {
             Known::Other => return self.metadata.push(name.to_bytes(), value.to_bytes()),
             Known::Binary => {
-                self.refuse(grpc::check_binary(name.as_slice(), text));
+                self.reject_on_error(grpc::check_binary(name.as_slice(), text));
                 return self.metadata.push(name.to_bytes(), value.to_bytes());
             }
             Known::ContentType => self.content_type(text),
-            // Says nothing to any handler.
+            // Only validated; no handler sees it.
             Known::Te => return self.malformed |= !matches!(text, b"" | b"trailers"),
             Known::GrpcTimeout => {
                 let timeout = grpc::parse_timeout(text);
                 self.timeout = timeout.as_ref().ok().copied().or(self.timeout);
-                self.refuse(timeout.map(drop));
+                self.reject_on_error(timeout.map(drop));
             }
             Known::GrpcEncoding => self.encoding = (!matches!(text, b"" | b"identity")).then(|| value.to_bytes()),
             Known::ContentLength => {

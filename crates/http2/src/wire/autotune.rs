@@ -13,7 +13,7 @@ use crate::frame::{self, setting};
 /// The same as grpc-go's maximum.
 const MAX_STREAM_WINDOW: u32 = 16 << 20;
 const GROWTH: u32 = 4;
-/// Less than this per round trip says nothing about the link.
+/// Fewer bytes per round trip are too small a sample to measure the link.
 const MIN_SAMPLE_BYTES: usize = 256 << 10;
 
 pub(super) struct Autotune {
@@ -65,11 +65,11 @@ impl<T> Wire<T> {
                 stream.recv_window += i64::from(window - before);
             }
         }
-        let more = (2 * window).saturating_sub(self.limits.connection_window);
-        if more > 0 {
-            self.limits.connection_window += more;
-            self.recv_window += i64::from(more);
-            frame::put_window_update(self.out.buffer(), 0, more);
+        let increment = (2 * window).saturating_sub(self.limits.connection_window);
+        if increment > 0 {
+            self.limits.connection_window += increment;
+            self.recv_window += i64::from(increment);
+            frame::put_window_update(self.out.buffer(), 0, increment);
         }
     }
 }

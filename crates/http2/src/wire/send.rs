@@ -1,12 +1,12 @@
-//! What a connection sends: header blocks, and DATA as far as the windows and the output allow.
+//! The send path: header blocks, DATA within the flow control and output limits, and stream window updates.
 
-use super::{OUTPUT_MARK, Wire};
+use super::{OUTPUT_HIGH_WATERMARK, Wire};
 use crate::encoded::{Encoded, Sink};
 use crate::frame::{self, FrameHeader, HEADER_LEN, flag, kind};
 use crate::hpack::Encoder;
 use crate::output::Output;
 
-/// A message or body part being sent, with gRPC's prefix before it.
+/// The unsent part of a gRPC message with its 5-byte prefix, or of a raw body chunk.
 #[derive(Debug)]
 pub(crate) struct Payload {
     prefix: [u8; 5],
@@ -36,12 +36,12 @@ impl Payload {
         5 - usize::from(self.prefix_at) + self.body.len()
     }
 
-    /// Bytes that are here.
-    fn made(&self) -> usize {
-        5 - usize::from(self.prefix_at) + self.body.made()
+    /// The number of remaining bytes that are in memory.
+    fn materialized_len(&self) -> usize {
+        5 - usize::from(self.prefix_at) + self.body.materialized_len()
     }
 
-    /// What is left of the message itself, to be laid aside and put back.
+    /// The unsent part of the message without the prefix, so that the server can park and restore it.
     pub(crate) fn body(&mut self) -> &mut Encoded {
         &mut self.body
     }
@@ -60,14 +60,14 @@ impl Payload {
     }
 }
 
-/// How far sending came.
+/// The outcome of [`Wire::data`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
     All,
-    /// `WINDOW_UPDATE` or the emptied output will queue the stream again.
+    /// The stream is queued again once a `WINDOW_UPDATE` arrives or the output drains.
     Blocked,
-    /// The rest of the message is still to be made.
-    Unmade,
+    /// The next bytes of the message have not been produced yet.
+    NotMaterialized,
 }
 
 impl<T> Wire<T> {
@@ -106,14 +106,15 @@ impl<T> Wire<T> {
     }
 
     /// Whether a stream can send now; if not, it is queued when that may have changed.
-    pub(crate) fn is_open(&mut self, slot: u32) -> bool {
+    pub(crate) fn can_send(&mut self, slot: u32) -> bool {
         let Some(stream) = self.streams.get(slot) else { return false };
-        if self.send_window.min(stream.send_window) > 0 && self.out.len() <= OUTPUT_MARK {
+        if self.send_window.min(stream.send_window) > 0 && self.out.len() <= OUTPUT_HIGH_WATERMARK {
             return true;
         }
         if stream.send_window > 0 && !stream.queued {
             stream.queued = true;
-            // The socket's turn, or the connection's window: the stream's own window would queue it by itself.
+            // Blocked by the output or by the connection window. If the stream window is exhausted, its WINDOW_UPDATE
+            // queues the stream instead.
             if self.send_window > 0 {
                 self.send_queue.push_back(slot);
             } else {
@@ -126,23 +127,23 @@ impl<T> Wire<T> {
     /// Frames as much of `payload` as the windows and the output allow. `end_stream` goes on the last frame.
     pub(crate) fn data(&mut self, slot: u32, payload: &mut Payload, end_stream: bool) -> Sent {
         self.sent_since_ping = true;
-        self.probe
-            .sending(payload.len(), self.peer_window as usize, self.now, &mut self.out);
+        self.bdp_ack
+            .on_send(payload.len(), self.peer_window as usize, self.now, &mut self.out);
         loop {
             let left = payload.len();
             if left == 0 && !end_stream {
                 return Sent::All;
             }
-            if left > 0 && !self.is_open(slot) {
+            if left > 0 && !self.can_send(slot) {
                 return Sent::Blocked;
             }
-            let made = payload.made();
-            if made == 0 && left > 0 {
-                return Sent::Unmade;
+            let materialized_len = payload.materialized_len();
+            if materialized_len == 0 && left > 0 {
+                return Sent::NotMaterialized;
             }
             let Some(stream) = self.streams.get(slot) else { return Sent::All };
             let window = self.send_window.min(stream.send_window);
-            let len = made.min(self.peer_max_frame).min(window.max(0) as usize);
+            let len = materialized_len.min(self.peer_max_frame).min(window.max(0) as usize);
             let last = len == left;
             let header = FrameHeader {
                 len,
@@ -160,11 +161,11 @@ impl<T> Wire<T> {
         }
     }
 
-    /// Gives received bytes of a stream back to the peer's window, once they are worth a frame.
-    pub(crate) fn credit(&mut self, slot: u32) {
-        let worth = self.limits.stream_window / 4;
+    /// Sends a stream `WINDOW_UPDATE` once more than a quarter of the window has been consumed.
+    pub(crate) fn release_capacity(&mut self, slot: u32) {
+        let threshold = self.limits.stream_window / 4;
         if let Some(stream) = self.streams.get(slot)
-            && stream.recv_unacked > worth
+            && stream.recv_unacked > threshold
             && !stream.remote_closed
         {
             stream.recv_window += i64::from(stream.recv_unacked);

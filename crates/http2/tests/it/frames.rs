@@ -1,4 +1,4 @@
-//! The server against raw frames: what RFC 9113 demands of each (after the chapters of h2spec), and the limits.
+//! Tests the server with raw frames: RFC 9113 conformance, organized like h2spec, and resource limits.
 
 use crate::common;
 
@@ -7,21 +7,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::peer::*;
-use common::{PREFACE, Toy, frame, framed, serve};
+use common::{PREFACE, TestService, frame, framed, serve};
 use http2::Config;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
-async fn preface() {
-    let mut peer = Peer::silent(Config::default());
+async fn validates_the_preface() {
+    let mut peer = Peer::without_preface(Config::default());
     peer.send(b"GET / HTTP/1.1\r\n\r\n").await;
     peer.expect_goaway(PROTOCOL_ERROR).await;
-    let mut peer = Peer::silent(Config::default());
+    let mut peer = Peer::without_preface(Config::default());
     peer.send(PREFACE).await;
     peer.send(&frame(PING, 0, 0, &[0; 8])).await;
     peer.expect_goaway(PROTOCOL_ERROR).await;
-    let mut peer = Peer::silent(Config::default());
+    let mut peer = Peer::without_preface(Config::default());
     for byte in [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frame(PING, 0, 0, b"slowly!!")].concat() {
         peer.send(&[byte]).await;
     }
@@ -29,13 +29,13 @@ async fn preface() {
 }
 
 #[tokio::test]
-async fn settings() {
+async fn validates_and_acknowledges_settings() {
     let mut peer = Peer::new(Config::default()).await;
     let first = peer.next().await.unwrap();
     assert_eq!((first.kind, first.flags), (SETTINGS, 0));
     let ack = peer.find(SETTINGS).await;
     assert_eq!((ack.flags, ack.payload.len()), (1, 0));
-    // An unknown one is ignored.
+    // An unknown setting is ignored.
     peer.send(&frame(SETTINGS, 0, 0, &[0, 0xee, 0, 0, 0, 1])).await;
     peer.expect_alive().await;
     goaway_after(&[frame(SETTINGS, 0, 1, &[])], PROTOCOL_ERROR).await;
@@ -48,7 +48,7 @@ async fn settings() {
 }
 
 #[tokio::test]
-async fn frame_sizes() {
+async fn rejects_invalid_frame_sizes() {
     goaway_after(&[frame(PING, 0, 0, &[0; 7])], FRAME_SIZE_ERROR).await;
     goaway_after(
         &[frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi")), frame(DATA, 0, 1, &[0; 16_385])],
@@ -68,7 +68,7 @@ async fn frame_sizes() {
 }
 
 #[tokio::test]
-async fn frames_on_wrong_streams() {
+async fn rejects_frames_on_invalid_streams() {
     for kind in [DATA, HEADERS, PRIORITY, RST_STREAM, CONTINUATION] {
         goaway_after(
             &[frame(kind, 4, 0, &[0; 5][..if kind == RST_STREAM { 4 } else { 5 }])],
@@ -83,10 +83,10 @@ async fn frames_on_wrong_streams() {
     goaway_after(&[frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(RST_STREAM, 0, 1, &[0; 4])], PROTOCOL_ERROR).await;
     goaway_after(&[frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1])], PROTOCOL_ERROR).await;
-    // Even ones are not the client's; nobody pushes to a server.
+    // A client may neither open even-numbered streams nor push.
     goaway_after(&[frame(HEADERS, 5, 2, &get())], PROTOCOL_ERROR).await;
     goaway_after(&[frame(PUSH_PROMISE, 4, 1, &[0; 4])], PROTOCOL_ERROR).await;
-    // Unknown kinds and priorities of idle streams are ignored.
+    // Unknown frame types, and PRIORITY on an idle stream, are ignored.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(0x16, 0xff, 0, b"anything")).await;
     peer.send(&frame(PRIORITY, 0, 9, &[0; 5])).await;
@@ -94,7 +94,7 @@ async fn frames_on_wrong_streams() {
 }
 
 #[tokio::test]
-async fn half_closed_and_closed_streams() {
+async fn handles_frames_on_half_closed_and_closed_streams() {
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"));
     let ended = frame(HEADERS, 5, 1, &grpc("/test.Toy/Stuck"));
     reset_after(&[ended.clone(), frame(DATA, 0, 1, b"x")], 1, STREAM_CLOSED).await;
@@ -113,7 +113,7 @@ async fn half_closed_and_closed_streams() {
         peer.send(frame).await;
     }
     peer.expect_alive().await;
-    // No number is used twice, nor one that was left out.
+    // A stream ID that was skipped or already used cannot be opened.
     goaway_after(&[frame(HEADERS, 5, 5, &get()), frame(HEADERS, 5, 3, &get())], PROTOCOL_ERROR).await;
     goaway_after(&[open, reset, frame(HEADERS, 5, 1, &get())], STREAM_CLOSED).await;
     let mut peer = Peer::new(Config::default()).await;
@@ -125,39 +125,44 @@ async fn half_closed_and_closed_streams() {
 }
 
 #[tokio::test]
-async fn priorities() {
-    let on_itself = [&[0x80, 0, 0, 1, 255][..], &get()].concat();
-    reset_after(&[frame(HEADERS, 0x25, 1, &on_itself)], 1, PROTOCOL_ERROR).await;
-    let (start, end) = on_itself.split_at(9);
+async fn rejects_self_dependent_streams() {
+    let self_dependency = [&[0x80, 0, 0, 1, 255][..], &get()].concat();
+    reset_after(&[frame(HEADERS, 0x25, 1, &self_dependency)], 1, PROTOCOL_ERROR).await;
+    let (start, end) = self_dependency.split_at(9);
     reset_after(&[frame(HEADERS, 0x21, 1, start), frame(CONTINUATION, 4, 1, end)], 1, PROTOCOL_ERROR).await;
-    let on_itself = frame(PRIORITY, 0, 1, &[0, 0, 0, 1, 9]);
-    goaway_after(std::slice::from_ref(&on_itself), PROTOCOL_ERROR).await;
-    reset_after(&[frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck")), on_itself], 1, PROTOCOL_ERROR).await;
+    let self_dependency = frame(PRIORITY, 0, 1, &[0, 0, 0, 1, 9]);
+    goaway_after(std::slice::from_ref(&self_dependency), PROTOCOL_ERROR).await;
+    reset_after(
+        &[frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck")), self_dependency],
+        1,
+        PROTOCOL_ERROR,
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn header_blocks() {
-    let whole = grpc("/test.Toy/Echo");
-    // In three parts, with nothing between them.
+async fn reassembles_and_validates_header_blocks() {
+    let headers = grpc("/test.Toy/Echo");
+    // Split into three consecutive frames.
     let mut peer = Peer::new(Config::default()).await;
-    peer.send(&frame(HEADERS, 0, 1, &whole[..10])).await;
-    peer.send(&frame(CONTINUATION, 0, 1, &whole[10..11])).await;
-    peer.send(&frame(CONTINUATION, 4, 1, &whole[11..])).await;
+    peer.send(&frame(HEADERS, 0, 1, &headers[..10])).await;
+    peer.send(&frame(CONTINUATION, 0, 1, &headers[10..11])).await;
+    peer.send(&frame(CONTINUATION, 4, 1, &headers[11..])).await;
     peer.send(&frame(DATA, 1, 1, &framed(b"hello"))).await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"hello"));
     // With padding and priority.
     let mut peer = Peer::new(Config::default()).await;
-    let padded = [&[3, 0, 0, 0, 0, 7][..], &whole, &[0; 3]].concat();
+    let padded = [&[3, 0, 0, 0, 0, 7][..], &headers, &[0; 3]].concat();
     peer.send(&frame(HEADERS, 0x2c, 1, &padded)).await;
     peer.send(&frame(DATA, 0x9, 1, &[&[2][..], &framed(b"hello"), &[0; 2]].concat()))
         .await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"hello"));
 
-    let begun = frame(HEADERS, 0, 1, &whole[..10]);
-    goaway_after(&[begun.clone(), frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(CONTINUATION, 4, 3, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(HEADERS, 4, 1, b"x")], PROTOCOL_ERROR).await;
-    goaway_after(&[begun.clone(), frame(0x99, 0, 0, b"x")], PROTOCOL_ERROR).await;
+    let unfinished = frame(HEADERS, 0, 1, &headers[..10]);
+    goaway_after(&[unfinished.clone(), frame(DATA, 0, 1, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(CONTINUATION, 4, 3, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(HEADERS, 4, 1, b"x")], PROTOCOL_ERROR).await;
+    goaway_after(&[unfinished.clone(), frame(0x99, 0, 0, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(CONTINUATION, 4, 1, b"x")], PROTOCOL_ERROR).await;
     goaway_after(&[frame(HEADERS, 0xc, 1, &[200, 0])], PROTOCOL_ERROR).await;
     goaway_after(
@@ -169,7 +174,7 @@ async fn header_blocks() {
 }
 
 #[tokio::test]
-async fn malformed_requests() {
+async fn resets_malformed_requests() {
     const START: [(&str, &str); 4] = [(":method", "GET"), (":scheme", "http"), (":path", "/text"), (":authority", "x")];
     let with = |more: &[(&'static str, &'static str)]| [&START[..], more].concat();
     let cases: Vec<Vec<(&str, &str)>> = vec![
@@ -191,7 +196,7 @@ async fn malformed_requests() {
     for fields in cases {
         reset_after(&[frame(HEADERS, 5, 1, &block(&fields))], 1, PROTOCOL_ERROR).await;
     }
-    // A body that is longer, or shorter, than promised.
+    // A body that is longer or shorter than content-length.
     let fields = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -201,14 +206,14 @@ async fn malformed_requests() {
     let post = frame(HEADERS, 4, 1, &block(&fields));
     reset_after(&[post.clone(), frame(DATA, 1, 1, b"four")], 1, PROTOCOL_ERROR).await;
     reset_after(&[post, frame(DATA, 1, 1, b"2x")], 1, PROTOCOL_ERROR).await;
-    // Trailers: not without the end, not with a pseudo field.
+    // Trailers need END_STREAM, and must have no pseudo-header.
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi"));
     reset_after(&[open.clone(), frame(HEADERS, 4, 1, &block(&[("a", "b")]))], 1, PROTOCOL_ERROR).await;
     reset_after(&[open, frame(HEADERS, 5, 1, &block(&[(":path", "b")]))], 1, PROTOCOL_ERROR).await;
 }
 
 #[tokio::test]
-async fn windows() {
+async fn validates_and_respects_send_windows() {
     goaway_after(&[frame(WINDOW_UPDATE, 0, 0, &[0; 4])], PROTOCOL_ERROR).await;
     goaway_after(&[frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff])], FLOW_CONTROL_ERROR).await;
     let open = frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"));
@@ -222,7 +227,7 @@ async fn windows() {
     let grow = frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
     goaway_after(&[open.clone(), frame(WINDOW_UPDATE, 0, 1, &[0, 1, 0, 0]), grow], FLOW_CONTROL_ERROR).await;
 
-    // Byte by byte: a window of one, made smaller than nothing, and opened again.
+    // A one-byte window, which SETTINGS makes negative and WINDOW_UPDATE reopens.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1])).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Echo"))).await;
@@ -239,13 +244,13 @@ async fn windows() {
 }
 
 #[tokio::test]
-async fn our_windows_are_enforced() {
+async fn enforces_receive_windows() {
     let config = || Config {
         initial_stream_window: 100_000,
         initial_connection_window: 200_000,
         ..Config::default()
     };
-    // `Stuck` reads nothing: its stream's window stays shut, the connection's opens again.
+    // `StalledSocket` reads nothing, so only the connection window keeps being replenished.
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
     let messages = framed(&[0; 9_995]);
@@ -256,7 +261,7 @@ async fn our_windows_are_enforced() {
     assert_eq!(update.stream, 0);
     peer.expect_alive().await;
     peer.send(&frame(DATA, 0, 1, &[0])).await;
-    // The window was opened while little was queued; what comes after that is too much.
+    // The stream window was replenished only while the queue was short, so these frames exceed it.
     for _ in 0..20 {
         peer.send(&frame(DATA, 0, 1, &messages)).await;
     }
@@ -276,15 +281,15 @@ async fn a_handler_that_reads_opens_the_window() {
         peer.send(&frame(DATA, 0, 1, &framed(&[0; 9_995]))).await;
     }
     peer.expect_alive().await;
-    peer.toy.go_on.notify_one();
+    peer.service.resume.notify_one();
     for _ in 0..2 {
         peer.send(&frame(DATA, 0, 1, &framed(&[0; 9_995]))).await;
     }
-    let mut given_back = 0;
-    while given_back < 50_000 {
+    let mut replenished = 0;
+    while replenished < 50_000 {
         let update = peer.find(WINDOW_UPDATE).await;
         if update.stream == 1 {
-            given_back += update.code();
+            replenished += update.code();
         }
     }
 }
@@ -306,19 +311,19 @@ async fn too_many_streams_are_refused() {
     assert_eq!(peer.find(HEADERS).await.stream, 7);
 }
 
-/// Whoever makes a refused call anew must not do so over the same connection: clients try only once by themselves.
+/// Clients retry a refused stream transparently only once, so the retry must not use the same connection.
 #[tokio::test]
-async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
+async fn unprocessed_call_gets_goaway_then_refused_stream() {
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Bidi"))).await;
     peer.send(&frame(HEADERS, 4, 3, &grpc("/test.Toy/Gone"))).await;
     peer.send(&frame(DATA, 1, 3, &framed(b""))).await;
-    while peer.next().await.expect("a frame").kind != GOAWAY {}
+    while peer.next().await.expect("GOAWAY").kind != GOAWAY {}
     let ping = peer.next().await.expect("a ping");
     assert_eq!(ping.kind, PING);
     let refused = peer.next().await.expect("a reset");
     assert_eq!((refused.kind, refused.stream, refused.code()), (RST_STREAM, 3, REFUSED_STREAM));
-    // What was begun is finished, and then the connection.
+    // The open call completes, and then the connection closes.
     peer.send(&frame(DATA, 1, 1, &framed(b"on its way"))).await;
     assert_eq!(peer.find(DATA).await.payload, framed(b"on its way"));
     peer.send(&frame(PING, 1, 0, &ping.payload)).await;
@@ -326,7 +331,7 @@ async fn what_a_server_that_goes_has_not_begun_is_to_be_made_elsewhere() {
 }
 
 #[tokio::test]
-async fn header_lists_that_are_too_large() {
+async fn rejects_oversized_header_lists() {
     let config = || Config {
         max_header_list_bytes: 2000,
         ..Config::default()
@@ -338,7 +343,7 @@ async fn header_lists_that_are_too_large() {
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 5, 1, &long)).await;
     peer.expect_reset(1, FRAME_SIZE_ERROR).await;
-    // Without an end: by bytes, and by frames.
+    // An unterminated block is limited both in bytes and in frames.
     let mut peer = Peer::new(config()).await;
     peer.send(&frame(HEADERS, 0, 1, &long)).await;
     peer.send(&frame(CONTINUATION, 0, 1, &long)).await;
@@ -351,7 +356,7 @@ async fn header_lists_that_are_too_large() {
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
 }
 
-/// Sends `unit` until the server has had enough.
+/// Sends `unit` repeatedly, and expects the server to close the connection.
 async fn flood(unit: impl Fn(u32) -> Vec<u8>) {
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
@@ -376,7 +381,7 @@ async fn flood(unit: impl Fn(u32) -> Vec<u8>) {
 }
 
 #[tokio::test]
-async fn floods() {
+async fn frame_floods_close_the_connection() {
     flood(|_| frame(SETTINGS, 0, 0, &[])).await;
     flood(|_| frame(PING, 0, 0, &[0; 8])).await;
     flood(|_| frame(DATA, 0, 1, &[])).await;
@@ -391,9 +396,9 @@ async fn floods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pings_that_come_too_fast() {
+async fn enforces_the_keepalive_policy() {
     let ping = frame(PING, 0, 0, &[0; 8]);
-    // With a call open, one in five seconds is fine.
+    // With an open call, one ping per five seconds is allowed.
     let mut peer = Peer::new(Config::default()).await;
     peer.send(&frame(HEADERS, 4, 1, &grpc("/test.Toy/Stuck"))).await;
     for _ in 0..10 {
@@ -409,14 +414,14 @@ async fn pings_that_come_too_fast() {
     peer.send(&ping).await;
     peer.send(&ping).await;
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
-    // Without one, it is not.
+    // Without an open call, even one per minute is too many.
     let mut peer = Peer::new(Config::default()).await;
     for _ in 0..4 {
         peer.send(&ping).await;
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
     peer.expect_goaway(ENHANCE_YOUR_CALM).await;
-    // Answers in between make pings fair.
+    // A response between two pings resets the strikes.
     let mut peer = Peer::new(Config::default()).await;
     for round in 0..20 {
         peer.send(&frame(HEADERS, 5, round * 2 + 1, &get())).await;
@@ -427,34 +432,35 @@ async fn pings_that_come_too_fast() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probes_of_the_window_wait_among_small_calls() {
-    let probe = frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
+async fn bdp_ping_acks_are_delayed_during_small_calls() {
+    let bdp_ping = frame(PING, 0, 0, &[2, 4, 16, 16, 9, 14, 7, 7]);
     let echo = |stream, bytes| {
         let body = framed(&vec![0; bytes]);
         [frame(HEADERS, 4, stream, &grpc("/test.Toy/Echo")), frame(DATA, 1, stream, &body)].concat()
     };
     let mut peer = Peer::new(Config::default()).await;
     let rounds = [
-        ("the first", 1, probe.clone(), false),
-        ("soon after another", 3, probe.clone(), true),
-        ("a keep-alive", 5, frame(PING, 0, 0, &[0; 8]), false),
-        ("before a long answer", 7, [probe.clone(), echo(9, 16_379)].concat(), false),
-        ("behind a long answer", 11, probe.clone(), false),
-        ("among small calls again", 13, [probe, echo(15, 10)].concat(), true),
+        ("the first", 1, bdp_ping.clone(), false),
+        ("soon after another", 3, bdp_ping.clone(), true),
+        ("a keepalive", 5, frame(PING, 0, 0, &[0; 8]), false),
+        ("before a large response", 7, [bdp_ping.clone(), echo(9, 16_379)].concat(), false),
+        ("after a large response", 11, bdp_ping.clone(), false),
+        ("among small calls again", 13, [bdp_ping, echo(15, 10)].concat(), true),
     ];
-    for (what, stream, frames, waits) in rounds {
+    for (case, stream, frames, is_delayed) in rounds {
         peer.send(&echo(stream, 10)).await;
         while peer.find(DATA).await.stream != stream {}
-        // This clock moves only when all wait for it.
+        // The paused clock advances only when all tasks are idle, so elapsed time means that the server waited for a
+        // timer.
         let sent = tokio::time::Instant::now();
         peer.send(&frames).await;
-        assert_eq!(peer.find(PING).await.payload, frames[9..17], "{what}");
-        assert_eq!(!sent.elapsed().is_zero(), waits, "{what}");
+        assert_eq!(peer.find(PING).await.payload, frames[9..17], "{case}");
+        assert_eq!(!sent.elapsed().is_zero(), is_delayed, "{case}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_is_pinged_and_then_left() {
+async fn keepalive_timeout_closes_the_connection() {
     let mut peer = Peer::new(Config::default()).await;
     peer.expect_alive().await;
     let start = tokio::time::Instant::now();
@@ -468,8 +474,8 @@ async fn a_silent_peer_is_pinged_and_then_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_without_a_preface_is_left() {
-    let peer = Peer::silent(Config::default());
+async fn handshake_timeout_closes_the_connection() {
+    let peer = Peer::without_preface(Config::default());
     let start = tokio::time::Instant::now();
     peer.expect_goaway(4).await;
     assert_eq!(start.elapsed().as_secs(), 120);
@@ -482,14 +488,14 @@ async fn a_lost_connection_ends_its_calls() {
         peer.send(&frame(HEADERS, 4, stream, &grpc("/test.Toy/Stuck"))).await;
     }
     peer.expect_alive().await;
-    assert_eq!(peer.toy.hanging.load(Ordering::SeqCst), 3);
-    let toy = peer.toy.clone();
+    assert_eq!(peer.service.hanging.load(Ordering::SeqCst), 3);
+    let service = peer.service.clone();
     drop(peer.io);
-    while toy.hanging.load(Ordering::SeqCst) > 0 {
+    while service.hanging.load(Ordering::SeqCst) > 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(toy.handled.load(Ordering::SeqCst), 3);
-    assert_eq!(toy.last_code.load(Ordering::SeqCst), 1);
+    assert_eq!(service.handled.load(Ordering::SeqCst), 3);
+    assert_eq!(service.last_code.load(Ordering::SeqCst), 1);
 }
 
 fn any_frame() -> impl Strategy<Value = Vec<u8>> {
@@ -512,15 +518,15 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever comes, the server neither panics nor hangs, and no call outlives its connection.
+    /// No input makes the server panic or hang, and no call outlives its connection.
     #[test]
-    fn any_frames(frames in proptest::collection::vec(any_frame(), 1..40),
+    fn arbitrary_frames_leak_no_calls(frames in proptest::collection::vec(any_frame(), 1..40),
         tail in proptest::collection::vec(any::<u8>(), 0..50)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let toy = Arc::new(Toy::default());
+            let service = Arc::new(TestService::default());
             let (ours, mut theirs) = tokio::io::duplex(1 << 20);
-            let served = serve(ours, Config::default(), &toy);
+            let served = serve(ours, Config::default(), &service);
             let _ = theirs.write_all(PREFACE).await;
             let _ = theirs.write_all(&frame(SETTINGS, 0, 0, &[])).await;
             for frame in &frames {
@@ -531,8 +537,8 @@ proptest! {
             let mut all = Vec::new();
             theirs.read_to_end(&mut all).await.unwrap();
             served.await.unwrap();
-            assert_eq!(toy.hanging.load(Ordering::SeqCst), 0);
-            assert_eq!(toy.started.load(Ordering::SeqCst), toy.handled.load(Ordering::SeqCst));
+            assert_eq!(service.hanging.load(Ordering::SeqCst), 0);
+            assert_eq!(service.started.load(Ordering::SeqCst), service.handled.load(Ordering::SeqCst));
         });
     }
 }

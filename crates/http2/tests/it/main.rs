@@ -1,8 +1,8 @@
-//! The integration tests, in one binary. `unread.rs` has its own, because it fills the process-wide response budget.
+//! The integration tests, in one binary. `stalled_peers.rs` is a separate binary.
 
 mod client;
 mod common;
-mod early_answers;
+mod early_responses;
 mod frames;
 mod h2_client;
 mod windows;

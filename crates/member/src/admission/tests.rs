@@ -1,3 +1,5 @@
+//! Fairness of the admission queue, and the sizing of the write window.
+
 use std::collections::VecDeque;
 
 use super::*;
@@ -16,7 +18,7 @@ fn write(id: u64, identity: u64, connection: u64, len: usize) -> Submission {
 }
 
 #[test]
-fn more_connections_gain_an_identity_nothing() {
+fn more_connections_do_not_raise_an_identitys_share() {
     let mut queue = FairQueue::default();
     (0..1000).for_each(|id| queue.push(write(id, 1, id % 100, 30_000)));
     (1000..2000).for_each(|id| queue.push(write(id, 2, 0, 10_000)));
@@ -56,7 +58,8 @@ fn eviction_takes_from_the_heaviest_client_and_cancellation_frees_bytes() {
     assert_eq!((rest, queue.bytes()), (vec![2, 4, 5], 0));
 }
 
-/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s. Another client sends small writes.
+/// Members that always have a 100 KB write to admit, in front of one bottleneck of 100 MB/s. Another client sends small
+/// writes.
 #[derive(Default)]
 struct Model {
     windows: Vec<Window>,

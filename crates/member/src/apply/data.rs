@@ -1,4 +1,4 @@
-//! Requests on keys and leases.
+//! Applies key-value and lease requests.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use api::pb::etcdserverpb::{
 };
 use api::{LeaseId, Status};
 
-use super::{Applier, ApplyError, ApplyOutcome, Outcome, Response};
+use super::{Applier, ApplyError, ApplyOutcome, Execution, Response};
 use crate::cluster::Version;
 use crate::replicate::Committed;
 
-/// The inner error is the client's, the outer one ends the process.
+/// The inner error goes to the client. The outer one is fatal to the process.
 type Executed<T> = Result<Result<T, Status>, ApplyError>;
 
-/// From this cluster version on every member keeps checkpoints in its database.
-const CHECKPOINTS_KEPT_FROM: Version = Version::new(3, 6, 0);
+/// From this cluster version on, every member persists lease checkpoints.
+const CHECKPOINTS_PERSISTED_FROM: Version = Version::new(3, 6, 0);
 
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
@@ -52,24 +52,24 @@ impl Applier {
         }
     }
 
-    /// A compaction is in force at once; its deletes follow behind the apply. Who asked for a physical one waits for
-    /// them.
+    /// The compaction takes effect for readers at once, and its deletes run in the background. For a physical
+    /// compaction, the gRPC handler waits for them.
     pub(super) fn compact(
         &mut self,
         entry: &Committed,
         id: u64,
         request: &CompactionRequest,
-        done: &mut ApplyOutcome,
-    ) -> Result<Outcome, ApplyError> {
+        outcome: &mut ApplyOutcome,
+    ) -> Result<Execution, ApplyError> {
         let job = match self.parts.writer.compact(request.revision) {
             Ok(job) => job,
-            Err(error) => return Ok(Outcome::of(id, Err(Applier::store_error(entry, error)?))),
+            Err(error) => return Ok(Execution::of(id, Err(Applier::store_error(entry, error)?))),
         };
-        done.compactions.push(job);
+        outcome.compactions.push(job);
         let response = CompactionResponse {
             header: header(self.parts.writer.revision()),
         };
-        Ok(Outcome::of(id, Ok(Response::Compaction(response))))
+        Ok(Execution::of(id, Ok(Response::Compaction(response))))
     }
 
     pub(super) fn lease_grant(
@@ -87,7 +87,7 @@ impl Applier {
         })
     }
 
-    /// The lease and its keys go in one transaction and, if there were keys, one revision.
+    /// Deletes the lease and its keys in one transaction. That creates one revision, or none if there are no keys.
     pub(super) fn lease_revoke(
         &mut self,
         entry: &Committed,
@@ -111,13 +111,13 @@ impl Applier {
     }
 
     pub(super) fn lease_checkpoint(&mut self, now: Duration, request: &LeaseCheckpointRequest) -> Response {
-        let keep =
-            self.parts.lease_checkpoint_persist || self.cluster_version().is_some_and(|v| v >= CHECKPOINTS_KEPT_FROM);
+        let persist = self.parts.lease_checkpoint_persist
+            || self.cluster_version().is_some_and(|v| v >= CHECKPOINTS_PERSISTED_FROM);
         for checkpoint in &request.checkpoints {
             let batch = self.parts.writer.batch();
             self.parts
                 .leases
-                .checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl, keep, now, batch);
+                .checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl, persist, now, batch);
         }
         Response::Done
     }

@@ -1,8 +1,7 @@
-//! The change to a leader's snapshot: everything that this member holds, in one go, for another database.
+//! Installs a leader's snapshot: replaces all of this member's state with the received database.
 //!
-//! All handles go on: readers find the new store, the committer writes to the new file, watchers go on from where they
-//! were, out of the new history. Only what waits for an entry that the snapshot has swallowed is not answered; it runs
-//! into its timeout, as in Go.
+//! Existing handles stay valid: readers see the new store, the committer writes to the new file, and watchers resume
+//! from the new history. A caller whose entry the snapshot covers gets no response and times out, as in etcd.
 
 use std::time::Duration;
 
@@ -15,67 +14,65 @@ use super::{Applier, ApplyError, ApplyOutcome};
 use crate::snapshot::{Incoming, ReceiveError};
 
 impl Applier {
-    /// Changes over to a received snapshot that the log has recorded. The next entry is the one behind it. The
-    /// transport has to let go of all peers then, and to take those of the new membership. `opened` is called once the
-    /// new database is open.
+    /// Installs a received snapshot that the WAL has recorded. The next entry to apply is the one after it. The driver
+    /// must then reconnect the transport to the new membership. `opened` is called once the new database is open.
     ///
     /// # Errors
-    /// `ApplyError`: the process has to end. The next start finishes what was begun, or says what is wrong with the
-    /// database.
+    /// The process must exit. The next startup completes the install, or reports what is wrong with the database.
     ///
     /// # Panics
-    /// If it is not ahead of what is applied: raft never hands out such a snapshot.
+    /// If the snapshot is not ahead of the applied index. Raft never emits such a snapshot.
     pub fn install(
         &mut self,
         incoming: &Incoming,
         opened: &mut dyn FnMut(),
-        done: &mut ApplyOutcome,
+        outcome: &mut ApplyOutcome,
     ) -> Result<(), ApplyError> {
         let (index, term) = (incoming.index(), incoming.term());
         assert!(
             index > self.last.0,
-            "a snapshot of index {index} behind applied entry {}",
+            "a snapshot of index {index} is not ahead of applied entry {}",
             self.last.0
         );
         takes(Way::SnapshotInstalled);
-        self.change_over(incoming, opened)
+        self.replace_state(incoming, opened)
             .map_err(|error| ApplyError::Snapshot { index: index.0, error })?;
         self.parts.consistent_index = self.parts.backend.consistent_index();
         self.load_quotas(false);
         self.last = (index, term);
         self.snapshot_at = index;
-        self.bytes_since = 0;
+        self.bytes_since_snapshot = 0;
         self.snapshot_forced = false;
-        self.newest_of_3_6 = RaftIndex(0);
-        self.version_look = Duration::ZERO;
+        self.last_v3_6_entry = RaftIndex(0);
+        self.next_version_check = Duration::ZERO;
         if let Some(compaction) = self.parts.writer.resume_compaction() {
             takes(Way::CompactionReceived);
-            done.compactions.push(compaction);
+            outcome.compactions.push(compaction);
         }
         let cluster = &self.parts.cluster;
-        done.removed_self |= cluster.is_removed(cluster.local_id());
-        done.applied = index;
+        outcome.removed_self |= cluster.is_removed(cluster.local_id());
+        outcome.applied = index;
         self.parts.progress.set_applied(index, term, self.parts.writer.revision());
         Ok(())
     }
 
-    fn change_over(&mut self, incoming: &Incoming, opened: &mut dyn FnMut()) -> Result<(), ReceiveError> {
+    fn replace_state(&mut self, incoming: &Incoming, opened: &mut dyn FnMut()) -> Result<(), ReceiveError> {
         let parts = &mut self.parts;
         let path = parts.file.path();
         parts
             .file
             .take_received(incoming.index().0)
             .map_err(|error| ReceiveError::Swap { path: path.clone(), error })?;
-        // Its committer is not needed: the one that there is follows the handle.
+        // The new committer is dropped: the existing one follows the backend handle to the new file.
         let (received, _) = parts.file.open_received()?;
         opened();
         world::fail::point("applyAfterOpenSnapshot");
-        let state = incoming.fits(&received, &path)?;
+        let state = incoming.validate(&received, &path)?;
         let alarms = schema::read_alarms(&received.view())?;
         let auth = schema::read_auth(&received.view())?;
-        // Before the keys: whoever has lost the right to them meanwhile must not see what became of them.
+        // Before the keys, so that a watcher whose permission was revoked meanwhile does not see their changes.
         parts.auth.replace(auth);
-        parts.writer.store().watch_hub().stir();
+        parts.writer.store().watch_hub().wake_streams();
         parts.leases.clear();
         for lease in schema::read_leases(&received.view())? {
             parts.leases.restore(lease);
@@ -87,7 +84,7 @@ impl Applier {
         parts.backend.replace(&received);
         world::interleave::point();
         parts.alarms.replace(&alarms);
-        parts.cluster.change(|now| *now = state);
+        parts.cluster.update(|current| *current = state);
         Ok(())
     }
 }

@@ -1,15 +1,19 @@
-//! Gives each committed entry its effect, in log order, exactly once.
+//! The applier: executes committed entries in Raft log order, exactly once.
 //!
-//! Entries at or below the database's consistent index change nothing; every other entry moves it, together with its
-//! effects, in one batch, which consecutive key-value requests share. Never decides by the clock, local configuration (but the two that etcd has), or who waits.
+//! Invariants:
+//!
+//! - An entry at or below the database's consistent index changes nothing. Any other entry advances that index in the
+//!   same batch as its effects. Consecutive key-value requests share a batch.
+//! - An entry's effect never depends on the clock or on whether a caller waits for it. It depends on local
+//!   configuration only where it does in etcd.
 
 mod alarm;
 mod data;
 mod install;
 mod membership;
+mod nospace_alarm;
 mod outcome;
 mod short;
-mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::alarms::Alarms;
-use crate::auth::{Asker, Auth};
+use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, MemberChange, Version};
 use crate::database::DatabaseFile;
 use crate::lessor::LeaseWriter;
@@ -33,18 +37,19 @@ use crate::request::{self, AuthRequest, Request};
 use crate::snapshot::DiskSnapshot;
 use crate::stats::Progress;
 
-pub use outcome::{Answer, Applied, ApplyError, ApplyOutcome, Fact, Observer, Response};
+pub use crate::deprecated::apply::*;
+use nospace_alarm::NoSpaceAlarm;
+pub use outcome::{Applied, ApplyError, ApplyEvent, ApplyOutcome, Observer, RequestResult, Response};
 pub use short::is_short;
-use space::Space;
 
-/// Entries that share a batch at most. Readers see none of them before the last one is applied.
+/// The maximum number of entries in one batch. Readers see none of them before the last one is applied.
 const MAX_BATCH_ENTRIES: usize = 64;
 
-/// What an applier works on and is told at its start.
+/// The state and settings that an [`Applier`] is built from.
 pub struct Parts {
     pub writer: mvcc::Writer,
     pub backend: backend::Backend,
-    /// Where the database of a snapshot from the leader takes the place of this one.
+    /// The database file, which a snapshot from the leader replaces.
     pub file: DatabaseFile,
     pub leases: LeaseWriter,
     pub cluster: Cluster,
@@ -53,45 +58,45 @@ pub struct Parts {
     pub quota: Quota,
     pub ids: Arc<RequestIds>,
     pub progress: Arc<Progress>,
-    /// The last entry whose effects the database holds.
+    /// The index of the last entry whose effects are in the database.
     pub consistent_index: RaftIndex,
-    /// The entry before the first that will be handed over: the last disk snapshot's.
+    /// The index and term of the newest disk snapshot. The applier receives the entries after it.
     pub snapshot: (RaftIndex, Term),
-    /// Disk snapshots are made when more than this many entries were applied since the last.
+    /// A disk snapshot is due when more than this many entries were applied since the last one.
     pub snapshot_count: u64,
-    /// Or more than this many bytes of them.
+    /// A disk snapshot is also due after this many bytes of entries.
     pub snapshot_bytes: u64,
     pub max_learners: usize,
-    /// Gate `LeaseCheckpointPersist`.
+    /// The feature gate `LeaseCheckpointPersist`.
     pub lease_checkpoint_persist: bool,
-    /// When an own proposal that was not applied is made again: the request timeout.
+    /// How long the applier waits for its NOSPACE alarm before it proposes it again: the request timeout.
     pub retry: Duration,
-    /// The time now: the first look at the storage version is due.
+    /// The current time. The first check of the storage version is due then.
     pub started: Duration,
 }
 
-/// The machine. One thread owns it.
+/// The state machine that executes committed entries. One thread drives it at a time.
 pub struct Applier {
     parts: Parts,
-    /// The last entry handed over.
+    /// The index and term of the last entry received.
     last: (RaftIndex, Term),
-    /// Entries up to that one whose effects are still in the writer's batch.
+    /// The number of applied entries whose effects are still in the writer's batch, invisible to readers.
     unpublished: usize,
-    /// The index of the newest disk snapshot, made or asked for.
+    /// The index of the newest disk snapshot, whether written or only requested.
     snapshot_at: RaftIndex,
-    /// Bytes of the entries applied since.
-    bytes_since: u64,
-    /// A disk snapshot is wanted whatever the count says.
+    /// Bytes of the entries applied since that snapshot.
+    bytes_since_snapshot: u64,
+    /// A disk snapshot is due regardless of the thresholds.
     snapshot_forced: bool,
-    space: Space,
-    /// When to look at the storage version next.
-    version_look: Duration,
-    /// The newest entry that a lower storage version could not hold.
-    newest_of_3_6: RaftIndex,
+    nospace_alarm: NoSpaceAlarm,
+    /// When to check the storage version next. Zero means after the current entries.
+    next_version_check: Duration,
+    /// The newest entry that needs etcd 3.6 or later to be replayed.
+    last_v3_6_entry: RaftIndex,
     /// The applied index when the storage version was first found above the cluster version.
-    lowering_since: Option<RaftIndex>,
+    downgrade_seen_at: Option<RaftIndex>,
     prefix_quotas: PrefixQuotas,
-    /// The revision of the settings key that they were loaded from.
+    /// The revision of the settings key that the prefix quotas were loaded from.
     quotas_revision: i64,
     /// The keys of the lease that the current request has revoked.
     revoked_keys: Vec<Bytes>,
@@ -106,12 +111,12 @@ impl Applier {
             last: parts.snapshot,
             unpublished: 0,
             snapshot_at: index,
-            bytes_since: 0,
+            bytes_since_snapshot: 0,
             snapshot_forced: false,
-            space: Space::default(),
-            version_look: parts.started,
-            newest_of_3_6: RaftIndex(0),
-            lowering_since: None,
+            nospace_alarm: NoSpaceAlarm::default(),
+            next_version_check: parts.started,
+            last_v3_6_entry: RaftIndex(0),
+            downgrade_seen_at: None,
             prefix_quotas: PrefixQuotas::default(),
             quotas_revision: 0,
             revoked_keys: Vec::new(),
@@ -131,48 +136,54 @@ impl Applier {
         self.quotas_revision = self.prefix_quotas.table().revision;
     }
 
-    /// Has somebody told of what is applied.
+    /// Registers the observer of applied requests, in place of any earlier one.
     pub fn observe(&mut self, observer: Box<dyn Observer>) {
         self.observer = Some(observer);
     }
 
-    /// Applies entries in order. `now` is only used for deadlines of leases.
+    /// Applies entries in order. `now` only sets local deadlines, such as those of leases and simple tokens.
     ///
     /// # Errors
-    /// `ApplyError`: the process has to end.
-    pub fn apply(&mut self, now: Duration, committed: &[Committed], done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    /// The process must exit.
+    pub fn apply(
+        &mut self,
+        now: Duration,
+        committed: &[Committed],
+        outcome: &mut ApplyOutcome,
+    ) -> Result<(), ApplyError> {
         if let Some(observer) = &mut self.observer {
             observer.begin();
         }
         for entry in committed {
             assert_eq!(entry.index.0, self.last.0.0 + 1, "entries are applied without a gap");
-            assert!(entry.term >= self.last.1, "terms never go down");
+            assert!(entry.term >= self.last.1, "terms never decrease");
             world::fail::point(match entry.kind {
                 EntryKind::Normal => "beforeApplyOneEntryNormal",
                 EntryKind::ConfChange => "beforeApplyOneConfChange",
             });
             let mut shares_batch = false;
             if entry.index > self.parts.consistent_index {
-                shares_batch = self.apply_new(now, entry, done)?;
+                shares_batch = self.apply_new(now, entry, outcome)?;
                 self.parts.consistent_index = entry.index;
                 self.unpublished += 1;
             }
             self.last = (entry.index, entry.term);
-            self.bytes_since += entry.data.len() as u64;
-            done.applied = entry.index;
+            self.bytes_since_snapshot += entry.data.len() as u64;
+            outcome.applied = entry.index;
             if !shares_batch || self.unpublished == MAX_BATCH_ENTRIES {
                 self.publish();
             }
         }
         self.publish();
-        if self.version_look.is_zero() {
-            self.look_at_version(now)?;
+        if self.next_version_check.is_zero() {
+            self.check_storage_version(now)?;
         }
-        self.snapshot_if_due(done);
+        self.snapshot_if_due(outcome);
         Ok(())
     }
 
-    /// Readers have to find the effects before they learn of the index, and the index before the answer is given.
+    /// Makes the batch visible. Readers must see the effects before the applied index, and that index before the client
+    /// gets its response.
     fn publish(&mut self) {
         let (index, term) = self.last;
         if std::mem::take(&mut self.unpublished) > 0 {
@@ -184,26 +195,31 @@ impl Applier {
         self.parts.progress.set_applied(index, term, self.parts.writer.revision());
     }
 
-    fn look_at_version(&mut self, now: Duration) -> Result<(), ApplyError> {
-        self.version_look = now + VERSION_INTERVAL;
+    fn check_storage_version(&mut self, now: Duration) -> Result<(), ApplyError> {
+        self.next_version_check = now + VERSION_INTERVAL;
         self.follow_cluster_version()
     }
 
     /// Returns whether the next entry may join this one's batch. Any other entry changes state outside the store, which
     /// must not get ahead of the keys.
-    fn apply_new(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
+    fn apply_new(&mut self, now: Duration, entry: &Committed, outcome: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         match entry.kind {
-            // A leader's own entry, or a membership change that the leader had to drop.
+            // A new leader's empty entry, or a membership change that the leader dropped.
             EntryKind::Normal if entry.data.is_empty() => Ok(true),
-            EntryKind::Normal => self.apply_request(now, entry, done),
+            EntryKind::Normal => self.apply_request(now, entry, outcome),
             EntryKind::ConfChange => {
                 self.publish();
-                self.apply_conf_change(entry, done).map(|()| false)
+                self.apply_conf_change(entry, outcome).map(|()| false)
             }
         }
     }
 
-    fn apply_request(&mut self, now: Duration, entry: &Committed, done: &mut ApplyOutcome) -> Result<bool, ApplyError> {
+    fn apply_request(
+        &mut self,
+        now: Duration,
+        entry: &Committed,
+        outcome: &mut ApplyOutcome,
+    ) -> Result<bool, ApplyError> {
         let decoded = request::decode(entry.data.clone()).map_err(|error| ApplyError::Entry {
             index: entry.index.0,
             problem: error.to_string(),
@@ -214,9 +230,9 @@ impl Applier {
             self.publish();
         }
         let revision_before = self.parts.writer.revision();
-        let outcome = match self.refused(&decoded.asker, &decoded.request) {
-            Some(error) => Outcome::of(id, Err(error.into())),
-            None => self.execute(now, entry, id, decoded.request, done)?,
+        let execution = match self.rejection(&decoded.asker, &decoded.request) {
+            Some(error) => Execution::of(id, Err(error.into())),
+            None => self.execute(now, entry, id, decoded.request, outcome)?,
         };
         let revoked_keys = std::mem::take(&mut self.revoked_keys);
         if let Some(observer) = &mut self.observer {
@@ -226,75 +242,75 @@ impl Applier {
                 revoked_keys: &revoked_keys,
                 data: &entry.data,
                 body,
-                result: &outcome.result,
+                result: &execution.result,
                 work: self.parts.writer.take_work(),
             });
         }
-        let waiter = outcome.waiter;
-        match self.space.after(outcome, &self.parts, now, done) {
-            Some(result) if self.parts.ids.is_own(waiter) => done.answers.push(Answer { id: waiter, result }),
-            // Nobody waits here; or it is answered once the alarm that it causes is raised.
+        let waiter = execution.waiter;
+        match self.nospace_alarm.filter_result(execution, &self.parts, now, outcome) {
+            Some(result) if self.parts.ids.is_own(waiter) => outcome.answers.push(RequestResult { id: waiter, result }),
+            // The caller waits at another member, or the response is held until the NOSPACE alarm is raised.
             Some(_) | None => {}
         }
-        if let Some(held) = self.space.release(id) {
-            done.answers.extend(held);
+        if let Some(held) = self.nospace_alarm.release(id) {
+            outcome.answers.extend(held);
         }
         Ok(shares_batch)
     }
 
-    /// Why a request has no effect whatever it says: an alarm, or whose it is. All members find the same.
-    fn refused(&self, asker: &Asker, request: &Request) -> Option<Error> {
+    /// The error for a request that an alarm or a missing permission blocks. All members reach the same result.
+    fn rejection(&self, caller: &AuthInfo, request: &Request) -> Option<Error> {
         let leases = self.parts.leases.lessor();
-        self.closed_by_alarm(request)
-            .or_else(|| self.parts.auth.check_applied(asker, request, leases).err())
+        self.blocked_by_alarm(request)
+            .or_else(|| self.parts.auth.check_applied(caller, request, leases).err())
     }
 
-    /// One request. The outer error ends the process, the inner one is the client's.
+    /// Executes one request. An error for the client is part of the result; an `ApplyError` is fatal to the process.
     fn execute(
         &mut self,
         now: Duration,
         entry: &Committed,
         id: u64,
         request: Request,
-        done: &mut ApplyOutcome,
-    ) -> Result<Outcome, ApplyError> {
-        // Measured before the request is executed, as Go does.
+        outcome: &mut ApplyOutcome,
+    ) -> Result<Execution, ApplyError> {
+        // Checked before the request is executed, as in etcd.
         let fits = self.fits_quota(&request);
         let result = match request {
             Request::Put(put) => self.put(entry, &put)?.map(Response::Put),
             Request::DeleteRange(delete) => self.delete_range(entry, &delete)?.map(Response::DeleteRange),
             Request::Txn(txn) => self.txn(entry, &txn)?.map(Response::Txn),
-            Request::Compaction(compaction) => return self.compact(entry, id, &compaction, done),
+            Request::Compaction(compaction) => return self.compact(entry, id, &compaction, outcome),
             Request::LeaseGrant(grant) => self.lease_grant(now, &grant).map(Response::LeaseGrant),
             Request::LeaseRevoke(revoke) => self.lease_revoke(entry, &revoke)?.map(Response::LeaseRevoke),
             Request::LeaseCheckpoint(checkpoint) => Ok(self.lease_checkpoint(now, &checkpoint)),
-            Request::Alarm(alarm) => self.alarm(&alarm, done).map(Response::Alarm),
-            Request::ClusterVersionSet(set) => Ok(self.set_cluster_version(entry, &set, done)?),
+            Request::Alarm(alarm) => self.alarm(&alarm, outcome).map(Response::Alarm),
+            Request::ClusterVersionSet(set) => Ok(self.set_cluster_version(entry, &set, outcome)?),
             Request::ClusterMemberAttrSet(set) => Ok(self.set_attributes(entry, id, set)?),
             Request::DowngradeInfoSet(set) => Ok(self.set_downgrade(&set)),
             Request::DowngradeVersionTest(_) => {
-                self.newest_of_3_6 = entry.index;
+                self.last_v3_6_entry = entry.index;
                 Ok(Response::Done)
             }
             Request::Auth(request) => self.auth(now, entry, request),
-            // Reads through the log are of old versions, and change nothing.
+            // Only old etcd versions send reads through the Raft log. They change nothing.
             Request::Range(_) | Request::Nothing => Ok(Response::Done),
         };
-        Ok(Outcome { waiter: id, result, fits })
+        Ok(Execution { waiter: id, result, fits })
     }
 
     fn auth(&mut self, now: Duration, entry: &Committed, request: AuthRequest) -> Result<Response, Status> {
         let writer = &mut self.parts.writer;
         let before = self.parts.auth.changes();
-        let answer = self.parts.auth.apply(request, entry.index, now, writer.batch())?;
+        let response = self.parts.auth.apply(request, entry.index, now, writer.batch())?;
         if self.parts.auth.changes() != before {
-            // Who watches may have lost the right to.
-            writer.store().watch_hub().stir();
+            // Wake the watch streams, so that they check their permissions again.
+            writer.store().watch_hub().wake_streams();
         }
-        Ok(Response::Auth(writer.revision(), answer))
+        Ok(Response::Auth(writer.revision(), response))
     }
 
-    fn apply_conf_change(&mut self, entry: &Committed, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
+    fn apply_conf_change(&mut self, entry: &Committed, outcome: &mut ApplyOutcome) -> Result<(), ApplyError> {
         let fail = |problem| ApplyError::Entry {
             index: entry.index.0,
             problem,
@@ -302,73 +318,73 @@ impl Applier {
         let change =
             raftpb::ConfChange::decode(entry.data.clone()).map_err(|e| fail(format!("membership change: {e}")))?;
         let id = change.id.unwrap_or(0);
-        let wanted = MemberChange::read(&change).map_err(fail)?;
+        let requested = MemberChange::read(&change).map_err(fail)?;
         let max_learners = MemberChange::learner_limit(&change, self.parts.max_learners);
-        let result = self.change_membership(&wanted, max_learners, done);
+        let result = self.change_membership(&requested, max_learners, outcome);
         if let Some(observer) = &mut self.observer {
             observer.applied_conf_change(id, &result);
         }
-        // The first members of a cluster are added by entries with id 0, for which nobody waits.
+        // The entries that add a cluster's initial members have ID 0, and no caller waits for them.
         if id != 0 && self.parts.ids.is_own(id) {
-            done.answers.push(Answer { id, result });
+            outcome.answers.push(RequestResult { id, result });
         }
         Ok(())
     }
 
-    /// Asks for a disk snapshot when enough was applied since the last, or when a lower cluster version wants one.
-    fn snapshot_if_due(&mut self, done: &mut ApplyOutcome) {
+    /// Requests a disk snapshot when enough was applied since the last one, or when one is forced, as by a downgrade.
+    fn snapshot_if_due(&mut self, outcome: &mut ApplyOutcome) {
         let (index, term) = self.last;
         let due = index.0 - self.snapshot_at.0 > self.parts.snapshot_count
-            || self.bytes_since > self.parts.snapshot_bytes
+            || self.bytes_since_snapshot > self.parts.snapshot_bytes
             || self.snapshot_forced;
         if !due || index <= self.snapshot_at || index > self.parts.consistent_index {
             return;
         }
         self.snapshot_at = index;
-        self.bytes_since = 0;
+        self.bytes_since_snapshot = 0;
         self.snapshot_forced = false;
-        done.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
+        outcome.snapshot = Some(self.parts.cluster.read(|state| DiskSnapshot::of(state, index, term)));
     }
 
-    /// Regular work between entries, about every 500 ms: the storage version follows the cluster version, an alarm that
-    /// did not come through is asked for again, and one that has lost its cause ends.
+    /// Periodic work, about every 500 ms: migrates the storage version, proposes a lost NOSPACE alarm again, and clears
+    /// one whose cause is gone.
     ///
     /// # Errors
     /// As [`Applier::apply`].
-    pub fn tick(&mut self, now: Duration, done: &mut ApplyOutcome) -> Result<(), ApplyError> {
-        if now >= self.version_look {
-            self.look_at_version(now)?;
+    pub fn tick(&mut self, now: Duration, outcome: &mut ApplyOutcome) -> Result<(), ApplyError> {
+        if now >= self.next_version_check {
+            self.check_storage_version(now)?;
         }
-        self.space.retry(&self.parts, now, done);
-        self.space.relieve(&self.parts, now, done);
-        self.snapshot_if_due(done);
+        self.nospace_alarm.retry(&self.parts, now, outcome);
+        self.nospace_alarm.clear_if_due(&self.parts, now, outcome);
+        self.snapshot_if_due(outcome);
         Ok(())
     }
 
-    /// A request was refused before the log, because it does not fit the quota: its client is answered once the alarm
-    /// is raised.
-    pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, done: &mut ApplyOutcome) {
-        self.space.refuse(waiter, &self.parts, now, done);
+    /// Handles a request that was rejected before the Raft log because it exceeds the backend quota. Its client gets
+    /// the error once the NOSPACE alarm is raised.
+    pub fn refuse_for_space(&mut self, waiter: u64, now: Duration, outcome: &mut ApplyOutcome) {
+        self.nospace_alarm.reject(waiter, &self.parts, now, outcome);
     }
 
-    /// Asks for a disk snapshot at the newest applied entry (for tests and tools).
+    /// Makes a disk snapshot due at the newest applied entry. For tests and tools.
     pub fn force_snapshot(&mut self) {
         self.snapshot_forced = true;
     }
 
-    /// The last entry applied, with its term.
+    /// The index and term of the last applied entry.
     pub fn applied(&self) -> (RaftIndex, Term) {
         self.last
     }
 
-    /// The writing half of the store, for the end of a compaction that the last life left behind and the like.
+    /// Direct access to the store's writer, bypassing the Raft log. The simulator uses it to inject bugs.
     pub fn writer(&mut self) -> &mut mvcc::Writer {
         &mut self.parts.writer
     }
 
     fn store_error(entry: &Committed, error: mvcc::MvccError) -> Result<Status, ApplyError> {
         match error.api() {
-            Some(answer) => Ok(answer.into()),
+            Some(client_error) => Ok(client_error.into()),
             None => Err(ApplyError::Store {
                 index: entry.index.0,
                 error,
@@ -381,18 +397,18 @@ impl Applier {
     }
 }
 
-/// What executing a request gave.
-struct Outcome {
-    /// The request's id; 0 if the answer is given elsewhere.
+/// The result of executing one request.
+struct Execution {
+    /// The request ID.
     waiter: u64,
     result: Result<Response, Status>,
-    /// Whether the database had room for it.
+    /// Whether the request fit the backend quota.
     fits: bool,
 }
 
-impl Outcome {
-    fn of(waiter: u64, result: Result<Response, Status>) -> Outcome {
-        Outcome {
+impl Execution {
+    fn of(waiter: u64, result: Result<Response, Status>) -> Execution {
+        Execution {
             waiter,
             result,
             fits: true,

@@ -1,8 +1,8 @@
-//! Authentication: users, roles, what they permit, and simple tokens, shared with whoever asks.
+//! Authentication and RBAC: users, roles, permissions and simple tokens.
 //!
-//! A request is checked as of its own entry; reads, and what never reaches the log, before they are answered. Changed
-//! only by the applier, through entries and received snapshots. Never makes a token, never reads a clock: both come
-//! from outside.
+//! A request in the Raft log is checked against the state at its entry. Reads and other requests that bypass the Raft
+//! log are checked by the serving member. Only the applier changes the state, through entries and received snapshots.
+//! The caller supplies the time and the random part of each token.
 
 pub mod password;
 mod permit;
@@ -28,31 +28,33 @@ use crate::request::{AuthRequest, Request};
 use state::State;
 use tokens::SimpleTokens;
 
+pub use crate::deprecated::auth::*;
 pub(crate) use permit::Permit;
 pub use state::{ROOT, check_name};
 
-/// The one text of authentication that etcd's table of errors does not have.
+/// The only auth error message that is missing from etcd's gRPC error table.
 pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
 
-/// Whose request it is. The default is nobody.
+/// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asker {
+pub struct AuthInfo {
     pub username: String,
-    /// The revision of users and roles at which that was found out; 0 for nobody.
+    /// The auth revision at which the caller was authenticated; 0 if it was not.
     pub revision: u64,
 }
 
-/// What an auth request was answered, beside its header.
+/// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AuthAnswer {
+pub enum AuthResponse {
     Done,
     Status {
         enabled: bool,
         revision: u64,
     },
-    /// The user may have a token. A simple one is this, and known from now on.
+    /// The user may receive a token. With simple tokens, this one is valid from now on.
     Authenticated {
-        asker: Asker,
+        /// The authenticated user.
+        asker: AuthInfo,
         simple_token: String,
     },
     /// Names of users or of roles.
@@ -60,7 +62,7 @@ pub enum AuthAnswer {
     Permissions(Vec<Permission>),
 }
 
-/// A shared handle to all of it.
+/// A shared handle to the auth store.
 #[derive(Clone, Debug)]
 pub struct Auth {
     inner: Arc<Inner>,
@@ -68,32 +70,32 @@ pub struct Auth {
 
 #[derive(Debug)]
 struct Inner {
-    /// What the state says, for those who need no lock to see that authentication is off.
+    /// Copied from the state, so that checks take no lock while authentication is disabled.
     enabled: AtomicBool,
     revision: AtomicU64,
-    /// Counts what may have changed anybody's rights; unlike the revision also that authentication went on.
+    /// Counts the changes that may affect permissions. Unlike the revision, it also counts enabling authentication.
     changes: AtomicU64,
     state: RwLock<State>,
     tokens: SimpleTokens,
 }
 
 impl Auth {
-    /// Simple tokens live so long after their last use.
-    pub(crate) fn new(stored: schema::StoredAuth, token_time_to_live: Duration) -> Auth {
+    /// A simple token expires `token_ttl` after its last use.
+    pub(crate) fn new(stored: schema::StoredAuth, token_ttl: Duration) -> Auth {
         let auth = Auth {
             inner: Arc::new(Inner {
                 enabled: AtomicBool::new(false),
                 revision: AtomicU64::new(0),
                 changes: AtomicU64::new(0),
                 state: RwLock::default(),
-                tokens: SimpleTokens::new(token_time_to_live),
+                tokens: SimpleTokens::new(token_ttl),
             }),
         };
         auth.replace(stored);
         auth
     }
 
-    /// Puts what another database says in the place of everything but tokens.
+    /// Replaces everything except the tokens with the state loaded from a database.
     pub(crate) fn replace(&self, stored: schema::StoredAuth) {
         let mut state = self.inner.state.write();
         *state = State::of(stored, &state);
@@ -106,53 +108,53 @@ impl Auth {
         self.inner.enabled.store(state.enabled, Ordering::Release);
     }
 
-    /// Grows whenever rights may have changed: who has checked some need not do so again before.
+    /// Increases whenever permissions may have changed. A permission check stays valid until then.
     pub fn changes(&self) -> u64 {
         self.inner.changes.load(Ordering::Acquire)
     }
 
-    /// Whether requests are checked.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
-        // Who has waited for an entry to be applied sees what it did by that wait.
+        // Relaxed is enough: a caller that has waited for an entry's apply is synchronized by that wait.
         self.inner.enabled.load(Ordering::Relaxed)
     }
 
-    /// How often users, roles or permissions have changed.
+    /// The auth revision, which increases with each change of a user, role or permission.
     pub fn revision(&self) -> u64 {
         self.inner.revision.load(Ordering::Acquire)
     }
 
-    /// Whoever is named by something that does not age: a simple token, a certificate.
-    pub fn asker(&self, username: String) -> Asker {
-        Asker {
+    /// The identity for a credential that carries no auth revision, such as a simple token or a certificate.
+    pub fn auth_info(&self, username: String) -> AuthInfo {
+        AuthInfo {
             username,
             revision: self.revision(),
         }
     }
 
-    /// The member itself, as far as it has to name somebody.
-    pub(crate) fn itself(&self) -> Asker {
+    /// The identity for the member's own requests: root if authentication is enabled.
+    pub(crate) fn internal_auth_info(&self) -> AuthInfo {
         if self.is_enabled() {
-            self.asker(ROOT.to_owned())
+            self.auth_info(ROOT.to_owned())
         } else {
-            Asker::default()
+            AuthInfo::default()
         }
     }
 
-    fn check(&self, asker: &Asker, rule: impl FnOnce(&Permit<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    fn check(&self, caller: &AuthInfo, rule: impl FnOnce(&Permit<'_>) -> Result<(), Error>) -> Result<(), Error> {
         if !self.is_enabled() {
             return Ok(());
         }
         let state = self.inner.state.read();
-        rule(&Permit { state: &state, asker })
+        rule(&Permit { state: &state, caller })
     }
 
-    /// Whether a request may have its effect, as of its entry.
+    /// Authorizes a request at apply, against the state at its entry.
     ///
     /// # Errors
     /// As `check_read` and `check_root`.
-    pub fn check_applied(&self, asker: &Asker, request: &Request, leases: &Lessor) -> Result<(), Error> {
-        self.check(asker, |permit| request.permitted(permit, leases))
+    pub fn check_applied(&self, caller: &AuthInfo, request: &Request, leases: &Lessor) -> Result<(), Error> {
+        self.check(caller, |permit| request.permitted(permit, leases))
     }
 
     /// Whether a JWT was issued since its user's last password change, and the user still exists. Apply cannot check
@@ -160,25 +162,25 @@ impl Auth {
     ///
     /// # Errors
     /// `AuthOldRevision`, on which clients log in again.
-    pub fn check_token(&self, asker: &Asker) -> Result<(), Error> {
+    pub fn check_token(&self, caller: &AuthInfo) -> Result<(), Error> {
         let state = self.inner.state.read();
-        // A user that this member does not know may be one that it has yet to apply.
-        let since = state.password_since.get(asker.username.as_bytes()).unwrap_or(&state.revision);
-        if asker.revision < *since {
+        // An unknown user may have been added by an entry that this member has not applied yet.
+        let since = state.password_since.get(caller.username.as_bytes()).unwrap_or(&state.revision);
+        if caller.revision < *since {
             return Err(Error::AuthOldRevision);
         }
         Ok(())
     }
 
-    /// Whether a range may be read.
+    /// Checks the permission to read a range.
     ///
     /// # Errors
     /// `UserEmpty`, `AuthOldRevision`, `PermissionDenied`.
-    pub fn check_read(&self, asker: &Asker, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
-        self.check(asker, |permit| permit.read(key, range_end))
+    pub fn check_read(&self, caller: &AuthInfo, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
+        self.check(caller, |permit| permit.read(key, range_end))
     }
 
-    /// Whether a range may be read as of now by a user whose name was found out at some time before.
+    /// Checks whether a user who was authenticated earlier may still read a range, at the current auth revision.
     ///
     /// # Errors
     /// `UserEmpty`, `PermissionDenied`.
@@ -188,49 +190,49 @@ impl Auth {
         }
         let state = self.inner.state.read();
         let revision = if username.is_empty() { 0 } else { state.revision };
-        let asker = &Asker {
+        let caller = &AuthInfo {
             username: username.to_owned(),
             revision,
         };
-        Permit { state: &state, asker }.read(key, range_end)
+        Permit { state: &state, caller }.read(key, range_end)
     }
 
-    /// Whether a transaction that only reads may be answered.
+    /// Checks the permissions of a read-only transaction.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_txn(&self, asker: &Asker, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
-        self.check(asker, |permit| permit.txn(txn, leases))
+    pub fn check_txn(&self, caller: &AuthInfo, txn: &TxnRequest, leases: &Lessor) -> Result<(), Error> {
+        self.check(caller, |permit| permit.txn(txn, leases))
     }
 
-    /// Whether the asker has root's role.
+    /// Checks that the caller has the root role.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
-    pub fn check_root(&self, asker: &Asker) -> Result<(), Error> {
-        self.check(asker, |permit| permit.administer())
+    pub fn check_root(&self, caller: &AuthInfo) -> Result<(), Error> {
+        self.check(caller, |permit| permit.require_root())
     }
 
-    /// Whether all keys of a lease may be read: who asks for them is told of them.
+    /// Checks the permission to read every key of a lease, because a time-to-live response lists them.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_lease_read(&self, asker: &Asker, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
-        self.check(asker, |permit| permit.lease(leases, id, Permit::read))
+    pub fn check_lease_read(&self, caller: &AuthInfo, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
+        self.check(caller, |permit| permit.lease(leases, id, Permit::read))
     }
 
-    /// Whether all keys of a lease may be written: who renews it keeps them.
+    /// Checks the permission to write every key of a lease, because a renewal keeps them alive.
     ///
     /// # Errors
     /// As `check_read`.
-    pub fn check_lease_write(&self, asker: &Asker, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
-        self.check(asker, |permit| permit.lease(leases, id, Permit::write))
+    pub fn check_lease_write(&self, caller: &AuthInfo, leases: &Lessor, id: LeaseId) -> Result<(), Error> {
+        self.check(caller, |permit| permit.lease(leases, id, Permit::write))
     }
 
-    /// What a user's password has to match, and the revision that holds for.
+    /// A user's password hash, and the auth revision at which it was read.
     ///
     /// # Errors
-    /// When authentication is off, or nobody of this name has a password.
+    /// Authentication is disabled, or the user does not exist or has no password.
     pub fn password_of(&self, name: &str) -> Result<(Bytes, u64), Status> {
         if !self.is_enabled() {
             return Err(Error::AuthNotEnabled.into());
@@ -243,27 +245,27 @@ impl Auth {
         Ok((user.password.clone(), state.revision))
     }
 
-    /// Whom a simple token stands for; using it lets it live on.
+    /// The user of a simple token. Each use renews the token.
     pub fn user_of_token(&self, token: &str, now: Duration) -> Option<String> {
         self.inner.tokens.user_of(token, now)
     }
 
-    /// Gives a request its effect.
+    /// Applies an auth request.
     pub(crate) fn apply(
         &self,
         request: AuthRequest,
         index: RaftIndex,
         now: Duration,
         batch: &mut Batch,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         let mut state = self.inner.state.write();
         let before = (state.enabled, state.revision);
-        let answer = self.execute(&mut state, request, index, now, batch)?;
+        let response = self.execute(&mut state, request, index, now, batch)?;
         self.publish(&state);
         if before != (state.enabled, state.revision) {
             self.inner.changes.fetch_add(1, Ordering::Release);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn execute(
@@ -273,7 +275,7 @@ impl Auth {
         index: RaftIndex,
         now: Duration,
         batch: &mut Batch,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         let tokens = &self.inner.tokens;
         match request {
             AuthRequest::AuthEnable(_) => state.enable(batch)?,
@@ -282,13 +284,13 @@ impl Auth {
                 tokens.clear();
             }
             AuthRequest::AuthStatus(_) => {
-                return Ok(AuthAnswer::Status {
+                return Ok(AuthResponse::Status {
                     enabled: state.enabled,
                     revision: state.revision,
                 });
             }
-            AuthRequest::Authenticate(wanted) => {
-                return self.authenticate(state, wanted.name, &wanted.simple_token, index, now);
+            AuthRequest::Authenticate(login) => {
+                return self.authenticate(state, login.name, &login.simple_token, index, now);
             }
             AuthRequest::AuthUserAdd(request) => state.add_user(request, index.0, batch)?,
             AuthRequest::AuthUserDelete(request) => {
@@ -308,26 +310,26 @@ impl Auth {
             }
             AuthRequest::AuthRoleRevokePermission(request) => state.revoke_permission(&request, batch)?,
             AuthRequest::AuthUserGet(request) => {
-                return Ok(AuthAnswer::Names(state.user(&request.name)?.roles.clone()));
+                return Ok(AuthResponse::Names(state.user(&request.name)?.roles.clone()));
             }
             AuthRequest::AuthUserList(_) => return Ok(names(state.users.keys())),
             AuthRequest::AuthRoleList(_) => return Ok(names(state.roles.keys())),
             AuthRequest::AuthRoleGet(request) => {
-                return Ok(AuthAnswer::Permissions(permissions(state, &request.role)?));
+                return Ok(AuthResponse::Permissions(permissions(state, &request.role)?));
             }
         }
-        Ok(AuthAnswer::Done)
+        Ok(AuthResponse::Done)
     }
 
-    /// The password was checked before this was proposed, as of a revision that its proposer compares afterwards.
+    /// The proposer has already checked the password, and afterwards verifies that the auth revision is unchanged.
     fn authenticate(
         &self,
         state: &State,
         name: String,
-        letters: &str,
+        token_prefix: &str,
         index: RaftIndex,
         now: Duration,
-    ) -> Result<AuthAnswer, Status> {
+    ) -> Result<AuthResponse, Status> {
         if !state.enabled {
             return Err(Error::AuthNotEnabled.into());
         }
@@ -335,13 +337,13 @@ impl Auth {
         if user.options.is_some_and(|options| options.no_password) {
             return Err(Error::AuthFailed.into());
         }
-        // With the entry before this one: so Go's members have it.
-        let simple_token = format!("{letters}.{}", index.0 - 1);
-        if !letters.is_empty() {
+        // etcd uses the previous entry's index, and a token must be the same on all members.
+        let simple_token = format!("{token_prefix}.{}", index.0 - 1);
+        if !token_prefix.is_empty() {
             self.inner.tokens.assign(simple_token.clone(), name.clone(), now);
         }
-        Ok(AuthAnswer::Authenticated {
-            asker: Asker {
+        Ok(AuthResponse::Authenticated {
+            asker: AuthInfo {
                 username: name,
                 revision: state.revision,
             },
@@ -350,11 +352,11 @@ impl Auth {
     }
 }
 
-fn names<'n>(names: impl Iterator<Item = &'n Bytes>) -> AuthAnswer {
-    AuthAnswer::Names(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+fn names<'n>(names: impl Iterator<Item = &'n Bytes>) -> AuthResponse {
+    AuthResponse::Names(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
 }
 
-/// A role's permissions as they are told: root's are not written down anywhere.
+/// The permissions that RoleGet returns. Those of root are implicit, and not stored.
 fn permissions(state: &State, role: &str) -> Result<Vec<Permission>, Error> {
     let found = state.role(role)?;
     if role != ROOT {

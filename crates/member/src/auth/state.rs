@@ -1,5 +1,5 @@
-//! Users and roles, and every change of them. Each change stands in the batch of its entry; one that fails leaves no
-//! trace.
+//! Users and roles, and the requests that change them. Each change is written to its entry's batch. A request that
+//! fails changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use bytes::Bytes;
 use super::password;
 use super::ranges::Ranges;
 
-/// The user that can't go while authentication is on, and the role that may do everything.
+/// The user that cannot be deleted while authentication is enabled, and the role that has all permissions.
 pub const ROOT: &str = "root";
 
-/// The longest key of bbolt.
-const MOST_NAME_BYTES: usize = 32_768;
+/// bbolt's maximum key size.
+const MAX_NAME_BYTES: usize = 32_768;
 
-/// A user, and what follows from its roles.
+/// A user, with the merged permissions of its roles.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     pub stored: User,
@@ -28,7 +28,7 @@ pub(super) struct Account {
     pub writes: Ranges,
 }
 
-/// All of it, as of the last applied entry.
+/// The auth store as of the last applied entry.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub enabled: bool,
@@ -40,16 +40,16 @@ pub(super) struct State {
     pub password_since: BTreeMap<Bytes, u64>,
 }
 
-/// Names are keys of the database, and no longer than those may be. Go's members end on longer ones, so none may get
-/// into the log either.
+/// Checks the length of a user or role name, which becomes a database key. etcd crashes when it applies a longer one,
+/// so it must not enter the Raft log either.
 ///
 /// # Errors
-/// A name that is too long.
+/// The name is too long.
 pub fn check_name(name: &str) -> Result<(), Status> {
     match name.len() {
-        0..=MOST_NAME_BYTES => Ok(()),
+        0..=MAX_NAME_BYTES => Ok(()),
         len => {
-            let text = format!("etcdserver: a name of {len} bytes is too long, the maximum is {MOST_NAME_BYTES}");
+            let text = format!("etcdserver: a name of {len} bytes is too long, the maximum is {MAX_NAME_BYTES}");
             Err(Status::new(Code::InvalidArgument, text))
         }
     }
@@ -59,8 +59,8 @@ fn no_password_user() -> Status {
     Status::new(Code::Unknown, super::NO_PASSWORD_USER)
 }
 
-/// Whether a permission may be for this range: one key, from one to a later one, or all from one on.
-fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+/// Whether a permission's range is valid: a single key, a non-empty range, or all keys from one on.
+fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (matches!(range_end, [] | [0]) || key < range_end)
 }
 
@@ -87,14 +87,14 @@ impl State {
         state
     }
 
-    /// Takes a user in, with what its roles permit.
+    /// Adds or replaces a user in memory, and merges the permissions of its roles.
     fn insert(&mut self, user: User) {
         let roles = || user.roles.iter().filter_map(|role| self.roles.get(role.as_bytes()));
         let union = |wanted: Type| {
             let permissions = roles().flat_map(|role| &role.key_permission);
-            let fitting = permissions
-                .filter(|given| given.perm_type == wanted as i32 || given.perm_type == Type::Readwrite as i32);
-            Ranges::union(fitting.map(|given| (given.key.as_ref(), given.range_end.as_ref())))
+            let matching = permissions
+                .filter(|granted| granted.perm_type == wanted as i32 || granted.perm_type == Type::Readwrite as i32);
+            Ranges::union(matching.map(|granted| (granted.key.as_ref(), granted.range_end.as_ref())))
         };
         let account = Account {
             is_root: user.roles.iter().any(|role| role == ROOT),
@@ -110,17 +110,17 @@ impl State {
         self.insert(user);
     }
 
-    /// Writes a role, and gives those who have it what it permits now.
+    /// Stores a role, and recomputes the permissions of its users.
     fn put_role(&mut self, role: Role, batch: &mut Batch) {
         schema::put_role(batch, &role);
         let name = role.name.clone();
         self.roles.insert(name.clone(), role);
-        for user in self.having(&name) {
+        for user in self.users_with_role(&name) {
             self.insert(user);
         }
     }
 
-    fn having(&self, role: &[u8]) -> Vec<User> {
+    fn users_with_role(&self, role: &[u8]) -> Vec<User> {
         let users = self.users.values().map(|account| &account.stored);
         users
             .filter(|user| user.roles.iter().any(|other| other.as_bytes() == role))
@@ -131,11 +131,11 @@ impl State {
     fn put_user_with_new_password(&mut self, user: User, batch: &mut Batch) {
         let name = user.name.clone();
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         self.password_since.insert(name, self.revision);
     }
 
-    fn changed(&mut self, batch: &mut Batch) {
+    fn bump_revision(&mut self, batch: &mut Batch) {
         self.revision += 1;
         schema::put_auth_revision(batch, self.revision);
     }
@@ -167,7 +167,7 @@ impl State {
     pub fn disable(&mut self, batch: &mut Batch) {
         if std::mem::replace(&mut self.enabled, false) {
             schema::put_auth_enabled(batch, false);
-            self.changed(batch);
+            self.bump_revision(batch);
         }
     }
 
@@ -182,7 +182,7 @@ impl State {
         let options = request.options.unwrap_or_default();
         let user = User {
             name: request.name.into(),
-            password: kept(&options, &request.password, &request.hashed_password, index)?,
+            password: password_hash(&options, &request.password, &request.hashed_password, index)?,
             roles: Vec::new(),
             options: Some(options),
         };
@@ -194,10 +194,10 @@ impl State {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
-        let gone = self.users.remove(name.as_bytes()).ok_or(Error::UserNotFound)?;
+        let removed = self.users.remove(name.as_bytes()).ok_or(Error::UserNotFound)?;
         self.password_since.remove(name.as_bytes());
-        batch.delete(Bucket::AuthUsers, gone.stored.name);
-        self.changed(batch);
+        batch.delete(Bucket::AuthUsers, removed.stored.name);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -209,23 +209,23 @@ impl State {
     ) -> Result<(), Status> {
         let mut user = self.user(&request.name)?.clone();
         let options = user.options.unwrap_or_default();
-        user.password = kept(&options, &request.password, &request.hashed_password, index)?;
+        user.password = password_hash(&options, &request.password, &request.hashed_password, index)?;
         self.put_user_with_new_password(user, batch);
         Ok(())
     }
 
     pub fn grant_role(&mut self, name: &str, role: &str, batch: &mut Batch) -> Result<(), Status> {
         let mut user = self.user(name)?.clone();
-        // Root's role works without being there.
+        // The root role can be granted even if it was never added.
         if role != ROOT {
             self.role(role)?;
         }
-        let Err(place) = user.roles.binary_search_by(|other| other.as_str().cmp(role)) else {
+        let Err(position) = user.roles.binary_search_by(|other| other.as_str().cmp(role)) else {
             return Ok(());
         };
-        user.roles.insert(place, role.to_owned());
+        user.roles.insert(position, role.to_owned());
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl State {
             return Err(Error::RoleNotGranted.into());
         }
         self.put_user(user, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl State {
             key_permission: Vec::new(),
         };
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -265,13 +265,13 @@ impl State {
         if self.enabled && name == ROOT {
             return Err(Error::InvalidAuthMgmt.into());
         }
-        let gone = self.roles.remove(name.as_bytes()).ok_or(Error::RoleNotFound)?;
-        for mut user in self.having(&gone.name) {
+        let removed = self.roles.remove(name.as_bytes()).ok_or(Error::RoleNotFound)?;
+        for mut user in self.users_with_role(&removed.name) {
             user.roles.retain(|role| role != name);
             self.put_user(user, batch);
         }
-        batch.delete(Bucket::AuthRoles, gone.name);
-        self.changed(batch);
+        batch.delete(Bucket::AuthRoles, removed.name);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -282,13 +282,13 @@ impl State {
         batch: &mut Batch,
     ) -> Result<(), Status> {
         let granted = permission.ok_or(Error::PermissionNotGiven)?;
-        if !is_range(&granted.key, &granted.range_end) {
+        if !is_valid_range(&granted.key, &granted.range_end) {
             return Err(Error::InvalidAuthMgmt.into());
         }
         let mut role = self.role(role)?.clone();
         let permissions = &mut role.key_permission;
-        // Go looks at the first of a key only; and its order among equal keys is in the bytes that all members must
-        // have.
+        // etcd compares only the first permission with this key. Its order among equal keys is part of the stored
+        // bytes, which must be identical on all members, hence Go's sort.
         let first = permissions.partition_point(|other| other.key < granted.key);
         match permissions.get_mut(first) {
             Some(same) if same.key == granted.key && same.range_end == granted.range_end => {
@@ -300,7 +300,7 @@ impl State {
             }
         }
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -312,18 +312,18 @@ impl State {
         let mut role = self.role(&request.role)?.clone();
         let before = role.key_permission.len();
         role.key_permission
-            .retain(|given| given.key != request.key || given.range_end != request.range_end);
+            .retain(|granted| granted.key != request.key || granted.range_end != request.range_end);
         if role.key_permission.len() == before {
             return Err(Error::PermissionNotGranted.into());
         }
         self.put_role(role, batch);
-        self.changed(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 }
 
-/// The password to keep, out of a request; nothing for a user who has none.
-fn kept(options: &UserAddOptions, plain: &str, hashed: &str, index: u64) -> Result<Bytes, Status> {
+/// The password hash to store for a request; empty for a user without a password.
+fn password_hash(options: &UserAddOptions, plain: &str, hashed: &str, index: u64) -> Result<Bytes, Status> {
     if options.no_password {
         return Ok(Bytes::new());
     }

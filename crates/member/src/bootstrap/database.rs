@@ -1,4 +1,4 @@
-//! The database at a start: which file it is, whether this version may open it, what it holds.
+//! Opens the database at startup: picks the file, checks its version, and loads its contents.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use mvcc::{LeaseSink, Store, StoreOptions, Writer};
 use world::recovery::{Way, takes};
 use world::{DynDisk, OpenMode};
 
-use super::{Config, Note, OpenError, log, refuse};
+use super::{Config, Note, OpenError, refuse, wal_scan};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
@@ -18,88 +18,87 @@ use crate::lessor::LeaseWriter;
 /// Address space that etcd reserves for the map when no quota is set, in bytes.
 const INITIAL_MAP_BYTES: usize = 10 << 30;
 
-/// No quota makes it reserve more: a file that outgrows its map is mapped anew, and the processor's address space ends
-/// somewhere.
-const MOST_MAP_BYTES: usize = 1 << 44;
+/// Caps the reservation for any quota, because the address space is finite. A file that outgrows its map is remapped.
+const MAX_MAP_BYTES: usize = 1 << 44;
 
 /// An open database and the membership in it.
 pub(super) struct Database {
     pub backend: Backend,
     pub committer: Committer,
     pub state: State,
-    /// What this start changes; handed over once the store has read the file, for which nothing may be on its way into
-    /// it.
+    /// The changes that startup makes. They are appended only after the store has read the file, which requires that no
+    /// write is pending.
     pending: Batch,
 }
 
-/// Opens the database, after a received one has taken its place if the log says so. Also reads the WAL.
+/// Opens the database and reads the WAL. Completes an interrupted snapshot install if the WAL records that snapshot.
 /// `is_settled`: the page cache is known to equal the disk.
 pub(super) fn open(
     disk: &DynDisk,
     config: &Config,
-    (had_log, is_settled): (bool, bool),
+    (had_wal, is_settled): (bool, bool),
     notes: &mut Vec<Note>,
-) -> Result<(Database, log::Found), OpenError> {
+) -> Result<(Database, wal_scan::WalScan), OpenError> {
     let mut file = file(disk, config);
     file.options.settled = is_settled;
     // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
     file.options.reads_keys = !config.force_new_cluster;
     let path = file.path();
-    // Its lock comes first: while another process has it, the log is not read.
-    let held = if holds_bytes(disk, &path)? { Some(open_file(&file)?) } else { None };
-    let found = if had_log {
-        log::Found::read(disk, config, is_settled)?
+    // Lock the database first, so that the WAL is not read while another process is running.
+    let held = if is_nonempty(disk, &path)? { Some(open_file(&file)?) } else { None };
+    let found = if had_wal {
+        wal_scan::WalScan::read(disk, config, is_settled)?
     } else {
-        log::Found::default()
+        wal_scan::WalScan::default()
     };
-    let wanted = found.snapshot.index();
-    // The proof covers no other file.
+    let snapshot_index = found.snapshot.index();
+    // The clean-stop record does not cover a received database.
     file.options.settled = false;
-    let received = file.received(wanted);
+    let received = file.received(snapshot_index);
     let mut opened = match held {
         Some(opened) => opened,
-        // Not even an empty file is made: the directory stays as it was found.
-        None if wanted > 0 && !exists(disk, &received)? => {
-            return refuse(missing_for_snapshot(&path, &received, wanted));
+        // Fail without creating an empty database, so that the directory stays unchanged.
+        None if snapshot_index > 0 && !exists(disk, &received)? => {
+            return refuse(missing_for_snapshot(&path, &received, snapshot_index));
         }
         None => {
-            if had_log {
+            if had_wal {
                 takes(Way::DatabaseMissing);
                 notes.push(Note::DatabaseMissing);
             }
             open_file(&file)?
         }
     };
-    if opened.0.consistent_index().0 < wanted {
+    if opened.0.consistent_index().0 < snapshot_index {
         let held = opened.0.consistent_index().0;
         if !exists(disk, &received)? {
             return refuse(format!(
                 "{} ends at raft index {held}, {}",
                 path.display(),
-                missing_for_snapshot(&path, &received, wanted)
+                missing_for_snapshot(&path, &received, snapshot_index)
             ));
         }
         drop(opened);
-        let at = |error| OpenError::Disk {
+        let disk_error = |error| OpenError::Disk {
             path: received.clone(),
             error,
         };
         takes(Way::SwapFinished);
-        file.take_received(wanted).map_err(at)?;
-        notes.push(Note::DatabaseSwapped { index: wanted });
+        file.take_received(snapshot_index).map_err(disk_error)?;
+        notes.push(Note::DatabaseSwapped { index: snapshot_index });
         opened = open_file(&file)?;
         let held = opened.0.consistent_index().0;
-        if held < wanted {
+        if held < snapshot_index {
             return refuse(format!(
                 "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
-                 {wanted}: restore this member from a snapshot, or remove it from the cluster and add it again",
+                 {snapshot_index}: restore this member from a snapshot, or remove it from the cluster and add it again",
                 path.display()
             ));
         }
     }
     let (backend, committer) = opened;
     let mut database = Database::of(backend, committer, &path)?;
-    database.begin_auth()?;
+    database.init_auth_revision()?;
     Ok((database, found))
 }
 
@@ -121,8 +120,8 @@ pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     })
 }
 
-/// A file of 0 bytes is what a crash leaves of a database that was never written.
-fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
+/// Whether the file exists and is not empty. A crash can leave an empty file before the first write.
+fn is_nonempty(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     if !exists(disk, path)? {
         return Ok(false);
     }
@@ -134,10 +133,10 @@ fn holds_bytes(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     Ok(len > 0)
 }
 
-/// Where the database of a member is, and how it is opened.
+/// The path and the options of a member's database.
 pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     let initial_map = match usize::try_from(config.quota_backend_bytes) {
-        Ok(quota) if quota > 0 => quota.saturating_add(quota / 10).min(MOST_MAP_BYTES),
+        Ok(quota) if quota > 0 => quota.saturating_add(quota / 10).min(MAX_MAP_BYTES),
         _ => INITIAL_MAP_BYTES,
     };
     DatabaseFile {
@@ -160,7 +159,7 @@ fn open_file(file: &DatabaseFile) -> Result<(Backend, Committer), OpenError> {
 }
 
 impl Database {
-    /// What an open database says of its cluster, if this version may work on it; the path is for the message.
+    /// Loads the membership, and checks that this version supports the database. `path` is for the error message.
     pub fn of(backend: Backend, committer: Committer, path: &Path) -> Result<Database, OpenError> {
         let state = cluster::load(&backend.view())?;
         database::check(&backend.view(), &state, path)?;
@@ -172,21 +171,21 @@ impl Database {
         })
     }
 
-    /// Every database of etcd says from the first start on at which revision its users and roles are.
-    fn begin_auth(&mut self) -> Result<(), OpenError> {
+    /// etcd stores auth revision 1 at the first startup, so every database has one.
+    fn init_auth_revision(&mut self) -> Result<(), OpenError> {
         if self.backend.view().get(Bucket::Auth, schema::AUTH_REVISION)?.is_none() {
             self.pending.put(Bucket::Auth, schema::AUTH_REVISION, schema::encode_u64(1));
         }
         Ok(())
     }
 
-    /// Corrects a member in memory and, with the next commit, in the file.
+    /// Corrects a member in memory, and in the file with the next commit.
     pub fn put_member(&mut self, member: cluster::Member) {
         cluster_store::put_member(&mut self.pending, &member);
         self.state.members.insert(member.id, member);
     }
 
-    /// Reads the leases, then the keys, and attaches these to those.
+    /// Loads the leases, then builds the key index and attaches the keys to their leases.
     pub fn open_store(
         &mut self,
         config: &Config,
@@ -213,12 +212,12 @@ impl Database {
         Ok(opened)
     }
 
-    /// Users, roles and the switch. Simple tokens live so long.
+    /// Loads the auth store.
     pub fn auth(&self, token_ttl: Duration) -> Result<Auth, OpenError> {
         Ok(Auth::new(schema::read_auth(&self.backend.view())?, token_ttl))
     }
 
-    /// The alarms that were raised.
+    /// Loads the active alarms.
     pub fn alarms(&self) -> Result<Alarms, OpenError> {
         let alarms = Alarms::new();
         alarms.replace(&schema::read_alarms(&self.backend.view())?);

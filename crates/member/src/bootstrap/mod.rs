@@ -1,19 +1,19 @@
-//! Opens a data directory, or makes a new one, and builds the member's machines on it.
+//! Opens or creates a data directory, and builds the member's state machines from it.
 //!
-//! The steps and refusals are those of `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap`.
-//! Where Go would start and lose acknowledged writes, or hang, this refuses with advice.
+//! `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
+//! hang, or start with acknowledged writes lost, startup fails with advice.
 
-pub mod at_rest;
 mod clean_stop;
 mod config;
 mod create;
 mod database;
 mod force;
 mod initial;
-mod log;
+pub mod offline;
 mod replay;
 pub mod restore;
 mod v2;
+mod wal_scan;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::alarms::Alarms;
 use crate::apply::{Applier, Parts};
 use crate::auth::Auth;
 use crate::cluster::{Cluster, LoadError, Member};
-use crate::database::{DatabaseFile, Unfit};
+use crate::database::{DatabaseFile, UnsupportedDatabase};
 use crate::duties::{Duties, DutiesConfig};
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
@@ -40,25 +40,26 @@ use crate::stats::Progress;
 use database::Database;
 use world::recovery::{Way, takes};
 
+pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
 pub use initial::ExistingCluster;
-pub use replay::carry_on;
+pub use replay::apply_conf_changes;
 
-/// Folders of a member: only its own user may look inside.
+/// Only the member's own user may access its directories.
 const DIR_MODE: u32 = 0o700;
 
-/// Everything a member consists of, ready to be given to its threads.
+/// The state machines and shared handles of a member, ready for the driver's threads.
 pub struct Opened {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
-    /// What the replicator is made of.
+    /// The replicator's initial state.
     pub start: Start,
-    /// Members whom the transport has to know before the log names any: those of the cluster that this new member
-    /// begins or joins. Empty at every later start.
+    /// For a new member: the members of the cluster that it bootstraps or joins. The transport needs them before the
+    /// Raft log names any. Empty at every later startup.
     pub initial_peers: Vec<Member>,
-    /// How many members the committed log gives; 0 for one who joins. One alone need not wait for others before it
-    /// campaigns.
+    /// The number of members as of the commit index; 0 for a joining member. A single member campaigns without waiting
+    /// for peers.
     pub members_at_commit: usize,
     pub applier: Applier,
     pub duties: Duties,
@@ -73,35 +74,36 @@ pub struct Opened {
     pub quota: Quota,
     pub ids: Arc<RequestIds>,
     pub progress: Arc<Progress>,
-    /// A compaction that the last life of this member did not finish.
+    /// A compaction that the previous process did not finish.
     pub unfinished_compaction: Option<mvcc::CompactJob>,
-    /// What was found and mended on the way, for the log of the shell.
+    /// What startup found or repaired, for the driver to log.
     pub notes: Vec<Note>,
 }
 
-/// Something worth a line in the server's log.
+/// A startup event that the server logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// A log was made: this member is new.
+    /// This member is new, and its WAL was created.
     Created,
     /// The last run stopped cleanly.
     CleanStop,
-    /// The torn end of the log was cut off.
+    /// A torn write was truncated from the end of the WAL.
     LogRepaired(wal::Repair),
-    /// A database received from a leader took the place of the old one.
+    /// An interrupted snapshot install was completed: the received database replaced the old one.
     DatabaseSwapped { index: u64 },
-    /// A leftover was deleted.
+    /// A leftover temporary file was deleted.
     Swept(PathBuf),
-    /// A log without a database: everything is applied again from the log.
+    /// There is a WAL but no database, so the whole WAL is replayed.
     DatabaseMissing,
-    /// A voter according to the v2 store of 3.5 that was a learner in the database: corrected.
+    /// The database listed this member as a learner, but the v2 store of etcd 3.5 as a voter. The database was
+    /// corrected.
     PromotedVoter(MemberId),
-    /// `--force-new-cluster`: so many entries count as committed that were not known to be, and so many membership
-    /// changes were written.
+    /// `--force-new-cluster` committed `kept` entries that were not known to be committed, and wrote `changed`
+    /// membership changes.
     ForcedNewCluster { kept: usize, changed: usize },
-    /// So many keys name a lease that is not there. Go only logs them, too.
+    /// This many keys refer to a lease that does not exist. etcd also only logs them.
     KeysWithoutLease(usize),
-    /// This `.snap` file of 3.5 holds keys of the v2 API.
+    /// This `.snap` file of etcd 3.5 holds keys of the v2 API.
     V2Keys(PathBuf),
 }
 
@@ -141,7 +143,7 @@ impl std::fmt::Display for Note {
     }
 }
 
-/// Why a member does not start.
+/// Why startup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{}: {error}", path.display())]
@@ -158,23 +160,23 @@ pub enum OpenError {
     Store(#[from] mvcc::MvccError),
     #[error(transparent)]
     Replicate(#[from] crate::replicate::StartError),
-    /// The database file is locked by another process: try again, as Go does for ever.
+    /// Another process has locked the database file. The caller retries; etcd does so indefinitely.
     #[error("{}: the database file is locked by another process", .0.display())]
     DatabaseLocked(PathBuf),
-    /// `--force-new-cluster` would give these members up: whether they are gone has to be found out first. Nothing was
-    /// written.
+    /// `--force-new-cluster` would remove these members, and the caller must first check that they are gone. Nothing
+    /// was written.
     #[error("--force-new-cluster: the other members must be checked for a leader first")]
     Others(ClusterId, Vec<Member>),
-    /// The start is refused; the text says why and what to do.
+    /// A startup check failed. The text gives the reason and the next step.
     #[error("{0}")]
     Refused(String),
 }
 
-impl From<Unfit> for OpenError {
-    fn from(unfit: Unfit) -> OpenError {
+impl From<UnsupportedDatabase> for OpenError {
+    fn from(unfit: UnsupportedDatabase) -> OpenError {
         match unfit {
-            Unfit::Backend(error) => error.into(),
-            Unfit::Refused(text) => OpenError::Refused(text),
+            UnsupportedDatabase::Backend(error) => error.into(),
+            UnsupportedDatabase::Refused(text) => OpenError::Refused(text),
         }
     }
 }
@@ -183,43 +185,43 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
     Err(OpenError::Refused(text.into()))
 }
 
-/// Opens or creates the member of `config`. `unix_ms` is the wall clock (for request ids only), `now` the time since
-/// the process began, by the clock that all later calls are told.
+/// Opens or creates the member of `config`. `unix_ms` is the wall clock, which seeds the request IDs and the election
+/// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
 /// # Errors
-/// `OpenError`: nothing was started. A database that another process holds is left alone.
+/// See [`OpenError`]. A database that another process has locked is not modified.
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
-    prepare_folders(disk, config, &mut notes)?;
-    let had_log = wal::exists(disk, &config.wal_dir())?;
+    prepare_dirs(disk, config, &mut notes)?;
+    let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
-    let is_settled = had_log && clean_stop.is_proven();
-    let (mut database, found) = database::open(disk, config, (had_log, is_settled), &mut notes)?;
+    let is_settled = had_wal && clean_stop.is_proven();
+    let (mut database, scan) = database::open(disk, config, (had_wal, is_settled), &mut notes)?;
     clean_stop.withdraw()?;
     if is_settled {
         takes(Way::CleanStop);
         notes.push(Note::CleanStop);
     }
     let mut initial_peers = Vec::new();
-    if !had_log {
-        sync_folders(disk, config)?;
-        initial_peers = create::log(disk, config, &database)?;
+    if !had_wal {
+        sync_dirs(disk, config)?;
+        initial_peers = create::new_wal(disk, config, &database)?;
         notes.push(Note::Created);
     }
-    let snapshot = found.snapshot.clone();
-    let mut log = found.open(disk, config)?;
+    let snapshot = scan.snapshot.clone();
+    let mut log = scan.open(disk, config)?;
     notes.extend(log.repaired.take().map(Note::LogRepaired));
     let metadata =
         Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("WAL metadata: {e}")))?;
     let member_id = MemberId(metadata.node_id.unwrap_or(0));
     let cluster_id = ClusterId(metadata.cluster_id.unwrap_or(0));
-    if had_log && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
+    if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         takes(Way::FirstStartCutOff);
     }
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
     replay::check_complete(config, &log, &snapshot, &database)?;
     v2::reconcile(disk, config, &log.entries, &snapshot, &mut database, &mut notes)?;
-    if config.force_new_cluster && had_log {
+    if config.force_new_cluster && had_wal {
         force::new_cluster(config, &mut log, &database, (cluster_id, member_id), &mut notes)?;
     }
     let members_at_commit = replay::check(config, &log, &database, member_id)?.members.len();
@@ -230,7 +232,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         entries: log.entries,
         applied: database.backend.consistent_index(),
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
-        // As of the consistent index: changes up to it are not made again, those behind it are
+        // As of the consistent index: the applier skips the changes up to it, and replays later ones
         // (`docs/data-directory.md#startup`).
         conf_state: database.state.conf_state(),
         tick: config.tick,
@@ -239,23 +241,23 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         catch_up_entries: config.catch_up_entries,
         catch_up_bytes: config.snapshot_bytes,
         ids: ids.clone(),
-        // Members that start at the same moment draw differently.
+        // Members that start at the same moment must get different election timeouts.
         seed: unix_ms ^ member_id.0,
         logger: config.raft_log.0.clone(),
     };
     let cluster = Cluster::new(cluster_id, member_id, database.state.clone());
-    let known = Known {
+    let recovered = Recovered {
         file: database::file(disk, config),
         start,
         cluster,
         initial_peers,
         members_at_commit,
     };
-    assemble(config, now, database, log.wal, known, ids, notes)
+    assemble(config, now, database, log.wal, recovered, ids, notes)
 }
 
-/// What the log and the database tell of the cluster.
-struct Known {
+/// The state that startup has recovered from the WAL and the database.
+struct Recovered {
     file: DatabaseFile,
     start: Start,
     cluster: Cluster,
@@ -263,17 +265,17 @@ struct Known {
     members_at_commit: usize,
 }
 
-/// Builds the machines on what was found.
+/// Loads the store, and builds the state machines from the recovered state.
 fn assemble(
     config: &Config,
     now: Duration,
     mut database: Database,
     wal: Wal,
-    known: Known,
+    recovered: Recovered,
     ids: Arc<RequestIds>,
     mut notes: Vec<Note>,
 ) -> Result<Opened, OpenError> {
-    let cluster = known.cluster;
+    let cluster = recovered.cluster;
     let progress = Arc::new(Progress::default());
     let lessor = Lessor::new(LessorConfig {
         min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
@@ -292,7 +294,7 @@ fn assemble(
     let applier = Applier::new(Parts {
         writer,
         backend: database.backend.clone(),
-        file: known.file,
+        file: recovered.file,
         leases,
         cluster: cluster.clone(),
         alarms: alarms.clone(),
@@ -301,7 +303,7 @@ fn assemble(
         ids: ids.clone(),
         progress: progress.clone(),
         consistent_index: database.backend.consistent_index(),
-        snapshot: known.start.snapshot,
+        snapshot: recovered.start.snapshot,
         snapshot_count: config.snapshot_count,
         snapshot_bytes: config.snapshot_bytes,
         max_learners: config.max_learners,
@@ -320,9 +322,9 @@ fn assemble(
         auth: auth.clone(),
         member_id: cluster.local_id(),
         cluster_id: cluster.cluster_id(),
-        start: known.start,
-        initial_peers: known.initial_peers,
-        members_at_commit: known.members_at_commit,
+        start: recovered.start,
+        initial_peers: recovered.initial_peers,
+        members_at_commit: recovered.members_at_commit,
         applier,
         duties: Duties::new(duties, cluster.clone(), lessor.clone(), auth, ids.clone(), progress.clone()),
         wal,
@@ -340,19 +342,19 @@ fn assemble(
     })
 }
 
-/// Whether this member has been started before: then `--initial-*` mean nothing any more, and nobody needs to be asked
-/// about a running cluster.
+/// Whether this member has a WAL, and so has started before. If so, the `--initial-*` flags are ignored, and no running
+/// member needs to be queried.
 ///
 /// # Errors
-/// What the disk says.
+/// The WAL directory cannot be read.
 pub fn has_log(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     Ok(wal::exists(disk, &config.wal_dir())?)
 }
 
-fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
-    let at = |path: PathBuf| move |error| OpenError::Disk { path, error };
+fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
+    let disk_error = |path: PathBuf| move |error| OpenError::Disk { path, error };
     if let Some(proxy) = Some(config.data_dir.join("proxy")).filter(|path| disk.exists(path).unwrap_or(false))
-        && disk.exists(&config.member_dir()).map_err(at(config.member_dir()))?
+        && disk.exists(&config.member_dir()).map_err(disk_error(config.member_dir()))?
     {
         return refuse(format!(
             "invalid datadir: both member and proxy directory exist. {} is left over from the v2 proxy of etcd 3.5: \
@@ -361,43 +363,44 @@ fn prepare_folders(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Re
         ));
     }
     let snap_dir = config.snap_dir();
-    make_folder(disk, &snap_dir)?;
+    create_dir_durably(disk, &snap_dir)?;
     if let Some(parent) = config.wal_dir().parent() {
-        make_folder(disk, parent)?;
+        create_dir_durably(disk, parent)?;
     }
     let leftovers = snap::remove_leftovers(disk, &snap_dir)?;
     notes.extend(leftovers.into_iter().map(|name| Note::Swept(snap_dir.join(name))));
     Ok(())
 }
 
-/// Makes a folder and those above it that are missing. Each new name survives a power cut: what is acknowledged later
-/// stands below it.
-fn make_folder(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
-    let at = |error| OpenError::Disk {
+/// Creates a directory and its missing parents. Each new directory entry is synced, because acknowledged writes will be
+/// stored under it.
+fn create_dir_durably(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
+    let disk_error = |error| OpenError::Disk {
         path: path.to_path_buf(),
         error,
     };
-    if path == Path::new("") || disk.exists(path).map_err(at)? {
+    if path == Path::new("") || disk.exists(path).map_err(disk_error)? {
         return Ok(());
     }
     let parent = path.parent().unwrap_or(Path::new(""));
-    make_folder(disk, parent)?;
+    create_dir_durably(disk, parent)?;
     match disk.create_dir(path, DIR_MODE) {
-        // `new/..` is there once `new` is.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(at)? => {}
-        made => made.map_err(at)?,
+        // A path such as `new/..` exists as soon as `new` does.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(disk_error)? => {}
+        made => made.map_err(disk_error)?,
     }
-    disk.sync_name(path).map_err(at)
+    disk.sync_name(path).map_err(disk_error)
 }
 
-/// Makes the names of all folders durable before anything is written below them: an earlier first start that was killed
-/// may have made them and not come to that.
-fn sync_folders(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+/// Syncs the directory entries of the whole path before anything is written under it. An earlier first startup may have
+/// been killed between creating and syncing them.
+fn sync_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
-    for folder in [config.snap_dir(), wal_dir.clone()] {
-        for path in folder.ancestors().filter(|path| *path != Path::new("")) {
+    for dir in [config.snap_dir(), wal_dir.clone()] {
+        for path in dir.ancestors().filter(|path| *path != Path::new("")) {
             let synced = disk.sync_name(path);
-            // Those above were there before etcd, as a rule, and their file system need not be able to.
+            // Directories above the data directory normally existed before, and their file system may not support the
+            // sync.
             if path.starts_with(&config.data_dir) || path == wal_dir {
                 synced.map_err(|error| OpenError::Disk {
                     path: path.to_path_buf(),

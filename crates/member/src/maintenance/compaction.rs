@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Between two checks in revision mode.
+/// The interval between checks in revision mode.
 pub const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// After the first periodic compaction, one is due at least this often.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
@@ -49,7 +49,8 @@ impl AutoCompactor {
         }
     }
 
-    /// Takes the store's current revision. Returns the revision that this member is to compact to, if one is due.
+    /// Samples the store's current revision. Returns the revision to compact to, if this member leads and a compaction
+    /// is due.
     pub fn step(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
         let target = match self.mode {
             Mode::Revision { keep, .. } => revision.saturating_sub(keep),
@@ -65,7 +66,7 @@ impl AutoCompactor {
         (leads && now >= self.not_before && target > 0 && target != self.compacted).then_some(target)
     }
 
-    /// The history before this revision is gone, whichever client compacted it.
+    /// Records a compaction to this revision, whichever client requested it.
     pub fn compacted(&mut self, now: Duration, revision: i64) {
         self.compacted = revision;
         if let Mode::Periodic(period) = self.mode {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_period() {
+    fn periodic_mode_retains_the_period() {
         // The samples reach back a little further than the period: 66 minutes for an hour.
         assert_eq!(run(Mode::Periodic(HOUR), 3, 100), [(60, 1), (120, 91), (180, 191)]);
         assert_eq!(run(Mode::Periodic(HOUR / 2), 1, 100), [(30, 1), (60, 46)]);
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_revisions() {
+    fn revision_mode_retains_the_revision_count() {
         let (keep, interval) = (60, HOUR / 2);
         assert_eq!(run(Mode::Revision { keep, interval }, 2, 100), [(60, 41), (90, 91), (120, 141)]);
     }

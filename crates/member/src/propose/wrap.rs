@@ -10,8 +10,8 @@ use crate::request::Body;
 /// The header's field number in `InternalRaftRequest`.
 pub(crate) const HEADER_TAG: u32 = 100;
 
-/// The entry's bytes for a request: its header (id and, with auth, who asks) and `raw`, the request in its canonical
-/// encoding. The fields stand in the order of their numbers, as Go writes them.
+/// Builds an entry's data from a header (the request ID and, with auth, the user) and `raw`, the request in its
+/// canonical encoding. The fields are in the order of their numbers, as etcd writes them.
 pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
     let tag = body as u32;
     let header_len = header.encoded_len();
@@ -24,7 +24,7 @@ pub fn wrap(header: &RequestHeader, body: Body, raw: &[u8]) -> Bytes {
         put_header(&mut out, header, header_len);
         put_field(&mut out, tag, raw);
     }
-    assert_eq!(out.len(), capacity, "the length was counted wrong");
+    assert_eq!(out.len(), capacity, "wrapped_len disagrees with the encoding");
     out.freeze()
 }
 
@@ -53,7 +53,7 @@ mod tests {
     use api::pb::membershippb::ClusterVersionSetRequest;
 
     #[test]
-    fn equals_the_full_encoding() {
+    fn framing_equals_the_protobuf_encoding() {
         let header = RequestHeader {
             id: 0xAE13_0000_0000_0001,
             username: "root".into(),

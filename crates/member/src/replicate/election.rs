@@ -17,7 +17,7 @@ use raft::Role;
 
 use super::{Effect, Effects, Replicator};
 
-/// Consecutive ranks campaign one part in so many of a heartbeat interval apart.
+/// Consecutive ranks campaign a heartbeat interval divided by this apart.
 const RANKS_PER_TICK: u32 = 4;
 
 /// Why a member needed a new leader, as that member saw it.
@@ -77,7 +77,7 @@ pub struct Election {
 #[derive(Debug)]
 pub(super) struct Elections {
     pre_vote: bool,
-    /// The newest leader that this member has known, or 0, and its term.
+    /// The newest leader that this member has known, or 0. `term` is that leader's term.
     leader: u64,
     term: u64,
     heard_at: Duration,
@@ -93,7 +93,8 @@ pub(super) struct Elections {
 struct Candidacy {
     next_campaign: Duration,
     round: Duration,
-    /// Once each, because a better candidate may be unable to win.
+    /// The candidates that this member has yielded to. It yields only once to each, because a better candidate may be
+    /// unable to win.
     yielded_to: Vec<u64>,
     /// The pre-votes for the latest campaign are not counted.
     has_yielded: bool,
@@ -120,7 +121,7 @@ impl Elections {
         self.candidacy.is_some()
     }
 
-    /// The leader of this term is alive.
+    /// Records that the leader of this term is alive.
     pub fn heard(&mut self, term: u64, now: Duration) {
         (self.heard_at, self.silent_ticks, self.candidacy) = (now, 0, None);
         if term == self.term {
@@ -133,8 +134,8 @@ impl Replicator {
     /// Whether the leader was lost so recently that callers should wait for its successor.
     pub(super) fn is_failing_over(&self) -> bool {
         let elections = &self.elections;
-        let limit = self.every.election + self.every.election.div_ceil(2);
-        self.fast_failover && elections.leader != 0 && elections.silent_ticks < limit && !self.is_going()
+        let limit = self.intervals.election + self.intervals.election.div_ceil(2);
+        self.fast_failover && elections.leader != 0 && elections.silent_ticks < limit && !self.is_stopping()
     }
 
     fn may_stagger(&self) -> bool {
@@ -148,11 +149,11 @@ impl Replicator {
             return self.elections.heard(self.term(), self.now);
         }
         self.elections.silent_ticks = self.elections.silent_ticks.saturating_add(1);
-        if self.elections.silent_ticks == self.every.election {
+        if self.elections.silent_ticks == self.intervals.election {
             let heard_at = self.elections.heard_at;
             self.elections.pending.get_or_insert((ElectionCause::LeaderTimeout, heard_at));
             // The other followers tick at other moments, and ignore pre-votes until a full timeout has passed.
-            self.stagger(self.now.max(heard_at + self.every.tick * self.every.election), effects);
+            self.stagger(self.now.max(heard_at + self.intervals.tick * self.intervals.election), effects);
         }
     }
 
@@ -177,7 +178,7 @@ impl Replicator {
         let Some(rank) = voters.iter().position(|id| *id == self.member.0) else {
             return;
         };
-        let spacing = self.every.tick / RANKS_PER_TICK;
+        let spacing = self.intervals.tick / RANKS_PER_TICK;
         self.elections.candidacy = Some(Candidacy {
             next_campaign: start + spacing * rank as u32,
             round: spacing * RANKS_PER_TICK.max(voters.len() as u32),
@@ -207,7 +208,7 @@ impl Replicator {
         self.node.basic_status().soft_state.role == Role::PreCandidate
     }
 
-    /// Whether Raft gets this message of an election. Network delay may exceed the spacing of the ranks, so two
+    /// Whether to pass this election message to Raft. Network delay may exceed the spacing of the ranks, so two
     /// pre-candidates settle which of them continues: the one with the newer Raft log, else the one with the lower ID.
     pub(super) fn admits_vote(&mut self, message: &Message, kind: MessageType) -> bool {
         let is_transfer = kind == MessageType::MsgTimeoutNow || !message.context().is_empty();
@@ -226,7 +227,7 @@ impl Replicator {
             MessageType::MsgPreVote if is_better && !own.yielded_to.contains(&from) => {
                 own.yielded_to.push(from);
                 own.has_yielded = true;
-                own.next_campaign = own.next_campaign.max(self.now + own.round + self.every.tick / RANKS_PER_TICK);
+                own.next_campaign = own.next_campaign.max(self.now + own.round + self.intervals.tick / RANKS_PER_TICK);
                 true
             }
             // The sender has lost the leader too, so it would vote for this member now.

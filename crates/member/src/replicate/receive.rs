@@ -1,10 +1,10 @@
-//! Messages of other members on their way to raft, and what becomes of those that can't be taken.
+//! Validates Raft messages from peers, and passes them to Raft. A message that cannot be accepted is handled by kind:
 //!
-//! - Of the past (an answer of one who has left, a question that nobody here may answer any more): nothing, whoever
-//!   still waits asks again.
-//! - What no member of this cluster can have meant: counted, and told the first time.
-//! - In contradiction to what is committed here: the member stops, with advice. A disk has lost something that others
-//!   count on, and going on would make two histories of one.
+//! - A stale message, such as a response from a removed member or a request that this member may no longer serve, is
+//!   dropped. A sender that still waits retries.
+//! - An invalid message is counted, and logged the first time.
+//! - A message that contradicts this member's committed entries makes it exit with advice. A disk has lost data that
+//!   others rely on, and continuing would fork the history.
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
@@ -13,7 +13,7 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Role, StepError};
 use super::entries::entry_kind;
 use super::{Effect, Effects, Replicator};
 
-const OF_ITSELF: &str =
+const FROM_SELF: &str =
     "it carries this member's own ID as its sender: a copy of the data directory may be running elsewhere";
 const SECOND_LEADER: &str =
     "it claims to lead a term that has another leader: a member's disk may have been rolled back";
@@ -24,28 +24,28 @@ const BEYOND_LOG: &str = "it acknowledges entries that this leader does not have
                           rolled back";
 
 impl Replicator {
-    pub(super) fn take_message(&mut self, mut message: Message, effects: &mut Effects) {
+    pub(super) fn handle_message(&mut self, mut message: Message, effects: &mut Effects) {
         use MessageType::{MsgPreVote, MsgPreVoteResp, MsgTimeoutNow, MsgVote};
         let from = message.from.unwrap_or(0);
         if [LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD].contains(&from) {
             return self.bad_message(from, MALFORMED, effects);
         }
-        if self.forgotten.contains(&from) {
+        if self.removed_at_startup.contains(&from) {
             return;
         }
         let kind = message.r#type.and_then(|kind| MessageType::try_from(kind).ok());
-        // Whoever does not lead any more sends a question on, which may come back to who asked.
-        let is_question = matches!(
+        // A former leader forwards these requests, so they can return to their sender.
+        let is_forwardable = matches!(
             kind,
             Some(MessageType::MsgProp | MessageType::MsgReadIndex | MessageType::MsgTransferLeader)
         );
-        if from == self.member.0 && !is_question {
-            return self.bad_message(from, OF_ITSELF, effects);
+        if from == self.member.0 && !is_forwardable {
+            return self.bad_message(from, FROM_SELF, effects);
         }
         match kind {
             Some(MessageType::MsgProp) => {
                 if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
-                    // They would be committed, and every member of the cluster would die on them.
+                    // The entry would be committed, and then crash every member.
                     return self.bad_message(from, UNKNOWN_ENTRY, effects);
                 }
                 if message.term() != 0 {
@@ -53,9 +53,11 @@ impl Replicator {
                         // Fenced: its origin retries it in a later term.
                         return;
                     }
-                } else if !self.has_open_leader() || self.is_too_early(message.entries.iter().filter_map(entry_kind)) {
-                    // Raft would drop them, and whoever sent them on would not hear of it.
-                    return self.keep(&message.entries);
+                } else if !self.has_accepting_leader()
+                    || self.would_drop_conf_change(message.entries.iter().filter_map(entry_kind))
+                {
+                    // Raft would drop them without notifying the member that forwarded them.
+                    return self.defer(&message.entries);
                 }
                 let proposed = message.entries.len();
                 self.queue_forwarded(&mut message, effects);
@@ -66,11 +68,11 @@ impl Replicator {
             Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap)
                 if self.follows_another(&message) =>
             {
-                // Who heard of a term's leader stays with it, so that the other one finds no quorum.
+                // A member stays with the first leader that it knows in a term, so the other one finds no quorum.
                 return self.bad_message(from, SECOND_LEADER, effects);
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
-            Some(MessageType::MsgReadIndex) if !self.may_answer_reads() => return,
+            Some(MessageType::MsgReadIndex) if !self.can_serve_read_index() => return,
             Some(MessageType::MsgReadIndex) if self.is_confirmed_by(&message) => {
                 return effects.send(self.read_index_response(message));
             }
@@ -83,11 +85,11 @@ impl Replicator {
             _ => {}
         }
         let term = message.term();
-        let only_commits = kind == Some(MessageType::MsgApp) && self.only_commits(&message);
+        let is_commit_only = kind == Some(MessageType::MsgApp) && self.is_commit_only(&message);
         match self.node.step(message) {
-            Err(error) => self.refused(from, error, effects),
-            Ok(()) if only_commits && self.node.basic_status().hard_state.commit() > self.commit => {
-                self.log.spare_answer()
+            Err(error) => self.handle_step_error(from, error, effects),
+            Ok(()) if is_commit_only && self.node.basic_status().hard_state.commit() > self.commit => {
+                self.wal_writes.suppress_next_response()
             }
             Ok(()) => {}
         }
@@ -99,10 +101,10 @@ impl Replicator {
         }
     }
 
-    /// Whether an append has no more to say than a commit index, behind entries that came from this very leader. Its
-    /// answer would repeat the one to those. If that was lost, the leader asks again behind its next heartbeat: then
-    /// with entries, or with a commit index that is no news.
-    fn only_commits(&self, append: &Message) -> bool {
+    /// Whether an append carries only a commit index, and follows entries from the same leader. Its response would
+    /// repeat the previous one. If that was lost, the leader sends another append after its next heartbeat, with
+    /// entries or with an unchanged commit index, and that one gets a response.
+    fn is_commit_only(&self, append: &Message) -> bool {
         append.entries.is_empty() && append.log_term == append.term && append.index() == self.node.last_index()
     }
 
@@ -113,10 +115,10 @@ impl Replicator {
         message.term.unwrap_or(0) == term && leader != 0 && message.from != Some(leader)
     }
 
-    /// Whether others may be told where to read. A leader that is the only voter does not ask anybody, and raft has
-    /// it answer at once: before its first commit it may not know of all that it has acknowledged in an earlier life.
-    fn may_answer_reads(&self) -> bool {
-        !self.is_going() && (self.knows_commits() || !self.node.is_only_voter())
+    /// Whether this member may serve peers' read index requests. Raft responds at once if the leader is the only voter.
+    /// Before its first commit, such a leader may not know all the writes that it acknowledged before a restart.
+    fn can_serve_read_index(&self) -> bool {
+        !self.is_stopping() && (self.knows_commit_index() || !self.node.is_only_voter())
     }
 
     /// Whether a follower's read index request needs no heartbeats, as in a cluster of three. The follower accepts the
@@ -125,7 +127,7 @@ impl Replicator {
     fn is_confirmed_by(&self, request: &Message) -> bool {
         let from = request.from();
         let is_from_follower = request.term() == 0 && ![0, self.member.0].contains(&from);
-        self.role == Role::Leader && self.knows_commits() && is_from_follower && self.node.is_quorum_with(from)
+        self.role == Role::Leader && self.knows_commit_index() && is_from_follower && self.node.is_quorum_with(from)
     }
 
     fn read_index_response(&self, request: Message) -> Message {
@@ -141,34 +143,34 @@ impl Replicator {
         }
     }
 
-    /// Whether, if this member leads, it knows all that the terms before have committed.
-    pub(super) fn knows_commits(&self) -> bool {
-        self.role != Role::Leader || self.own_first.is_some()
+    /// False for a leader that has not committed an entry of its term, whose commit index may be stale.
+    pub(super) fn knows_commit_index(&self) -> bool {
+        self.role != Role::Leader || self.first_commit_in_term.is_some()
     }
 
-    fn refused(&mut self, from: u64, error: StepError, effects: &mut Effects) {
+    fn handle_step_error(&mut self, from: u64, error: StepError, effects: &mut Effects) {
         match error {
             StepError::PeerNotFound | StepError::ProposalDropped => {}
             StepError::LocalMessage => self.bad_message(from, LOCAL, effects),
             StepError::Malformed => self.bad_message(from, MALFORMED, effects),
             StepError::BeyondLog => self.bad_message(from, BEYOND_LOG, effects),
             StepError::Conflict { .. } | StepError::Lost { .. } => {
-                effects.push(Effect::Stop(advice(error, self.member)))
+                effects.push(Effect::Stop(divergence_advice(error, self.member)))
             }
         }
     }
 
-    fn bad_message(&mut self, from: u64, what: &'static str, effects: &mut Effects) {
-        let first = !self.told.contains(&what);
+    fn bad_message(&mut self, from: u64, reason: &'static str, effects: &mut Effects) {
+        let first = !self.reported_problems.contains(&reason);
         if first {
-            self.told.push(what);
+            self.reported_problems.push(reason);
         }
-        effects.push(Effect::BadMessage(MemberId(from), first.then_some(what)));
+        effects.push(Effect::BadMessage(MemberId(from), first.then_some(reason)));
     }
 }
 
-/// Which of the two histories counts, nobody here can know; so nothing may be deleted.
-fn advice(error: StepError, member: MemberId) -> String {
+/// This member cannot tell which of the two histories is valid, so the advice is to delete nothing.
+fn divergence_advice(error: StepError, member: MemberId) -> String {
     format!(
         "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost data or \
          was rolled back. Delete nothing: keep a copy of each member's data directory, since one of them may hold \

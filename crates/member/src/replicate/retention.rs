@@ -73,7 +73,7 @@ impl Replicator {
             self.node.progress().any(|(id, progress)| id == *peer && progress.matched < last)
         });
         self.node.storage_mut().loaded = loaded;
-        if !self.ticks.is_multiple_of(self.every.purge) {
+        if !self.ticks.is_multiple_of(self.intervals.purge) {
             return;
         }
         // Bounded, so that a member that keeps failing its snapshots cannot fill the leader's disk.
@@ -91,11 +91,12 @@ impl Replicator {
 
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
         self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
-        self.retention.keep_until_tick = self.ticks + self.every.snapshot_grace;
+        self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
         self.node.report_snapshot(member.0, received);
     }
 
-    /// The log's record counts only if its hard state commits the index (`docs/data-directory.md#reading-the-wal`).
+    /// Replay uses a snapshot record only if the WAL's hard state commits its index
+    /// (`docs/data-directory.md#reading-the-wal`), so the hard state is written first.
     pub(super) fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
         let index = record.index();
         assert!(
@@ -103,15 +104,15 @@ impl Replicator {
             "a snapshot of entries that are not committed"
         );
         if !self.node.storage_mut().note_snapshot(index, record.term()) {
-            // Overtaken by one from the leader. Its record is in the log already, and Go starts from the last record
-            // that it finds; between this index and that one, the log has no entries.
+            // A newer snapshot from the leader is already recorded in the WAL. etcd starts from the last record that it
+            // finds, and the WAL has no entries between this index and that one.
             return;
         }
         if !self.keeps_log() {
             let last_dropped = index.saturating_sub(self.retention.catch_up_entries);
             self.node.storage_mut().compact(last_dropped);
         }
-        effects.extend(self.log.untold().map(Effect::Append));
+        effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.progress.set_snapshot_index(index);
         effects.push(Effect::RecordSnapshot(record));
     }

@@ -1,11 +1,11 @@
-//! A member driven in one thread: recorded histories, recorded data directories, power cuts.
+//! Integration tests of one member, driven in a single thread: etcd's recorded responses and data directories, and
+//! power losses.
 
 mod auth;
-mod clusters;
 mod crash;
 mod data_dirs;
-mod folders;
-mod foreign;
+mod etcd_entries;
+mod first_start;
 mod histories;
 mod json;
 mod lifecycle;
@@ -13,3 +13,4 @@ mod node;
 mod restarts;
 mod sets;
 mod snapshots;
+mod wal_dir;

@@ -1,4 +1,4 @@
-//! Drives the machines of one member in one thread, as the shell's threads do in several.
+//! A test driver that runs one member's state machines in a single thread.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::RequestHeader;
 use api::pb::raftpb;
 use api::{Status, Term};
-use member::apply::{Answer, ApplyOutcome, Response};
+use member::apply::{ApplyOutcome, RequestResult, Response};
 use member::bootstrap::{self, Config, OpenError, Opened};
 use member::propose::{Body, wrap};
 use member::replicate::{Effect, Effects, EntryKind, Input, Proposal, ProposalId, Replicator, WalReader};
@@ -17,11 +17,11 @@ use world::DynDisk;
 /// A step of the simulated clock.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// Why the member has stopped: what would end the process.
+/// An error on which the real process would exit.
 #[derive(Debug)]
 pub struct Stopped(#[allow(dead_code)] pub String);
 
-/// One life of a member.
+/// One incarnation of a member.
 pub struct Node {
     disk: DynDisk,
     config: Config,
@@ -30,12 +30,12 @@ pub struct Node {
     pub now: Duration,
     effects: Effects,
     outcome: ApplyOutcome,
-    answers: HashMap<u64, Result<Response, Status>>,
+    results: HashMap<u64, Result<Response, Status>>,
     refused: HashMap<u64, Status>,
     compactions: Vec<mvcc::CompactJob>,
     pub term: Option<Term>,
     pub removed_self: bool,
-    /// What this member sent to others, who do not hear it.
+    /// The messages that this member has sent. They are not delivered.
     pub sent: Vec<raftpb::Message>,
 }
 
@@ -53,7 +53,7 @@ impl Node {
             now: Duration::ZERO,
             effects: Effects::new(),
             outcome: ApplyOutcome::default(),
-            answers: HashMap::new(),
+            results: HashMap::new(),
             refused: HashMap::new(),
             compactions,
             term: None,
@@ -80,7 +80,7 @@ impl Node {
         Err(Stopped("never became ready".into()))
     }
 
-    /// A heartbeat interval passes.
+    /// Advances the clock by one heartbeat interval, and runs the periodic work.
     pub fn tick(&mut self) -> Result<(), Stopped> {
         self.now += TICK;
         self.step(Input::Tick)?;
@@ -105,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Hands an input to the replicator and carries out all that follows from it.
+    /// Steps the replicator, and carries out all resulting effects.
     pub fn step(&mut self, input: Input) -> Result<(), Stopped> {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -179,7 +179,7 @@ impl Node {
             | Effect::Elected(_)
             | Effect::WakeAfter(_)
             | Effect::SendSnapshot(_) => {}
-            Effect::BadMessage(from, what) => panic!("{from}: {what:?}"),
+            Effect::BadMessage(from, problem) => panic!("{from}: {problem:?}"),
             Effect::Stop(reason) => return Err(Stopped(reason)),
             Effect::InstallSnapshot(snapshot) => {
                 self.parts
@@ -203,8 +203,8 @@ impl Node {
     }
 
     fn take_outcome_into(&mut self, inputs: &mut VecDeque<Input>) -> Result<(), Stopped> {
-        let answers = std::mem::take(&mut self.outcome.answers);
-        self.give(answers);
+        let results = std::mem::take(&mut self.outcome.answers);
+        self.record_results(results);
         self.compactions.append(&mut self.outcome.compactions);
         self.removed_self |= self.outcome.removed_self;
         let proposals = std::mem::take(&mut self.outcome.proposals);
@@ -221,24 +221,24 @@ impl Node {
         Ok(())
     }
 
-    fn give(&mut self, answers: Vec<Answer>) {
-        for answer in answers {
-            let twice = self.answers.insert(answer.id, answer.result);
-            assert!(twice.is_none(), "request {:x} answered twice", answer.id);
+    fn record_results(&mut self, results: Vec<RequestResult>) {
+        for result in results {
+            let twice = self.results.insert(result.id, result.result);
+            assert!(twice.is_none(), "request {:x} has two results", result.id);
         }
     }
 
-    /// What the committer's thread does every 100 ms.
+    /// Commits the database, as the commit thread does periodically.
     pub fn commit(&mut self) -> Result<(), Stopped> {
         self.parts.committer.commit().map(|_| ()).map_err(stopped)
     }
 
-    /// Proposes a request and waits for its answer.
+    /// Proposes a request, and waits for its result.
     pub fn request(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
-        self.try_request(body, &message.encode_to_vec()).expect("the member goes on")
+        self.try_request(body, &message.encode_to_vec()).expect("the member keeps running")
     }
 
-    /// The same for root.
+    /// As `request`, authenticated as root.
     pub fn request_as_root(&mut self, body: Body, message: &impl Message) -> Result<Response, Status> {
         let header = RequestHeader {
             id: self.parts.ids.next(),
@@ -246,10 +246,10 @@ impl Node {
             auth_revision: self.parts.auth.revision(),
         };
         let data = wrap(&header, body, &message.encode_to_vec());
-        self.propose(header.id, EntryKind::Normal, data).expect("the member goes on")
+        self.propose(header.id, EntryKind::Normal, data).expect("the member keeps running")
     }
 
-    /// The same; the outer error is the end of the member.
+    /// As `request`, with an encoded message. The outer error is fatal to the member.
     pub fn try_request(&mut self, body: Body, raw: &[u8]) -> Result<Result<Response, Status>, Stopped> {
         let id = self.parts.ids.next();
         let header = RequestHeader {
@@ -273,8 +273,8 @@ impl Node {
         };
         self.step(Input::Propose(vec![proposal]))?;
         for _ in 0..1000 {
-            if let Some(answer) = self.answers.remove(&id) {
-                return Ok(answer);
+            if let Some(result) = self.results.remove(&id) {
+                return Ok(result);
             }
             if let Some(refusal) = self.refused.remove(&id) {
                 return Ok(Err(refusal));
@@ -284,14 +284,14 @@ impl Node {
         Err(Stopped(format!("request {id:x} was never answered")))
     }
 
-    /// Runs compactions to their end.
+    /// Runs all pending compactions to completion.
     pub fn finish_compactions(&mut self) {
         while !self.compactions.is_empty() {
-            self.tick().expect("the member goes on");
+            self.tick().expect("the member keeps running");
         }
     }
 
-    /// A clean stop.
+    /// Shuts down cleanly.
     pub fn stop(mut self) -> Result<(), Stopped> {
         self.step(Input::Leave)?;
         self.commit()?;

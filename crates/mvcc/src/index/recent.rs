@@ -1,64 +1,65 @@
-//! Which keys were born and which died lately: what turns a count at the newest revision into one a little earlier.
+//! Recent key creations and deletions, which turn a count at the newest revision into one at a slightly older revision.
 //!
-//! Bounded; older counts are made by walking.
+//! The list is bounded. A count at an older revision walks the key range instead.
 
 use std::collections::VecDeque;
 
 use super::KeyRange;
 
-/// Most changes remembered. Looking through all of them costs about as much as walking over so many keys.
-const MOST_CHANGES: usize = 4096;
-/// Most bytes of keys remembered.
-const MOST_BYTES: usize = 1 << 20;
+/// Scanning this many changes costs about as much as walking the same number of keys.
+const MAX_CHANGES: usize = 4096;
+/// The limit on the total length of the keys.
+const MAX_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 struct Change {
     main: i64,
-    born: bool,
+    is_create: bool,
     key: Box<[u8]>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Recent {
-    /// In order of revision. All changes above `complete_above` are here.
+pub(super) struct RecentChanges {
+    /// In revision order. Contains every change after revision `complete_above`.
     changes: VecDeque<Change>,
     complete_above: i64,
     bytes: usize,
 }
 
-impl Recent {
-    pub(super) fn born(&mut self, main: i64, key: &[u8]) {
+impl RecentChanges {
+    pub(super) fn record_create(&mut self, main: i64, key: &[u8]) {
         self.push(main, true, key);
     }
 
-    pub(super) fn died(&mut self, main: i64, key: &[u8]) {
+    pub(super) fn record_delete(&mut self, main: i64, key: &[u8]) {
         self.push(main, false, key);
     }
 
-    /// What happened up to `main` is not known.
-    pub(super) fn begin(&mut self, main: i64) {
-        *self = Recent {
+    /// Clears the list, and marks the changes up to revision `main` as unknown.
+    pub(super) fn reset(&mut self, main: i64) {
+        *self = RecentChanges {
             complete_above: main,
-            ..Recent::default()
+            ..RecentChanges::default()
         };
     }
 
-    fn push(&mut self, main: i64, born: bool, key: &[u8]) {
+    fn push(&mut self, main: i64, is_create: bool, key: &[u8]) {
         self.bytes += key.len();
         self.changes.push_back(Change {
             main,
-            born,
+            is_create,
             key: key.into(),
         });
-        while self.changes.len() > MOST_CHANGES || self.bytes > MOST_BYTES {
+        while self.changes.len() > MAX_CHANGES || self.bytes > MAX_BYTES {
             let Some(change) = self.changes.pop_front() else { break };
             self.bytes -= change.key.len();
             self.complete_above = change.main;
         }
     }
 
-    /// How many more keys of the range live now than at main revision `at`; `None` if that is too long ago.
-    pub(super) fn gained_since(&self, at: i64, range: KeyRange<'_>) -> Option<i64> {
+    /// Creations minus deletions in the range after main revision `at`. `None` if the list does not reach back that
+    /// far.
+    pub(super) fn net_created_since(&self, at: i64, range: KeyRange<'_>) -> Option<i64> {
         if at < self.complete_above {
             return None;
         }
@@ -66,7 +67,7 @@ impl Recent {
         Some(
             since
                 .filter(|change| range.contains(&change.key))
-                .map(|change| if change.born { 1 } else { -1 })
+                .map(|change| if change.is_create { 1 } else { -1 })
                 .sum(),
         )
     }

@@ -1,8 +1,9 @@
-//! The tree under the index: a B+tree whose inner nodes know how many live keys every child holds.
+//! The B+tree of the key index. Each child pointer stores the number of live keys in its subtree, so counting a range
+//! takes logarithmic time.
 //!
-//! Changes go down by recursion and come back with what has to be mended above: a split, a live key more or less. Long
-//! walks (ranges, compaction) stop at a leaf's end when their budget is used up and say where to go on, so that the
-//! lock around the tree is never held for long.
+//! An update descends recursively, and returns splits and count changes to the parents. Long walks (ranges, compaction)
+//! stop at the end of a leaf when their budget is spent, and return the key to resume from, so the index lock is never
+//! held for long.
 
 #[cfg(test)]
 mod check;
@@ -12,12 +13,12 @@ use api::Revision;
 
 use super::keys::{CAPACITY, SortedKeys, separator};
 use super::versions::Versions;
-use super::{Entered, NoSuchKey, Until};
+use super::{NoSuchKey, PutOutcome, Until};
 
-/// Most keys in a leaf, and most children of an inner node, after a change; during one there is one more.
-const WIDTH: usize = CAPACITY - 1;
-/// Neighbours that together are no larger than this are merged when compaction passes.
-const MERGED: usize = WIDTH * 3 / 4;
+/// The maximum number of keys in a leaf, or of children in an inner node. A node has one more just before it splits.
+const MAX_WIDTH: usize = CAPACITY - 1;
+/// Compaction merges two adjacent nodes if their combined width is at most this.
+const MAX_MERGED_WIDTH: usize = MAX_WIDTH * 3 / 4;
 
 #[derive(Debug)]
 pub(super) struct Tree {
@@ -27,7 +28,7 @@ pub(super) struct Tree {
 
 #[derive(Debug)]
 struct Child {
-    /// Live keys below.
+    /// The number of live keys in this subtree.
     live: u64,
     node: Node,
 }
@@ -38,42 +39,43 @@ enum Node {
     Inner(Box<Inner>),
 }
 
-/// Keys and their versions stand side by side in one piece of memory: a lookup in a large index is as slow as the
-/// number of pages it touches.
+/// Keys and versions share one allocation, because a lookup in a large index is bound by the number of memory pages
+/// that it touches.
 #[derive(Debug)]
 struct Leaf {
     keys: SortedKeys,
-    /// As many as there are keys; the rest is vacant.
+    /// One per key. The remaining slots are vacant.
     versions: [Versions; CAPACITY],
 }
 
-/// `children[i]` holds the keys from `separators[i - 1]` up to, but without, `separators[i]`.
+/// `children[i]` holds the keys from `separators[i - 1]`, inclusive, to `separators[i]`, exclusive.
 #[derive(Debug)]
 struct Inner {
     separators: SortedKeys,
     children: Vec<Child>,
 }
 
-/// What to do with a key: gets its versions, or gives it some if it has none.
-type Act<'a, T> = dyn FnMut(Option<&mut Versions>) -> (T, Option<Versions>) + 'a;
+/// Updates a key's versions in place. For a key that is not in the tree, it gets `None`, and may return versions to
+/// insert.
+type UpdateFn<'a, T> = dyn FnMut(Option<&mut Versions>) -> (T, Option<Versions>) + 'a;
 
-/// What a change further down means for the nodes above.
-struct Mend<T> {
+/// The result of an update, with the changes that the parent nodes must apply.
+struct Fixup<T> {
     result: T,
-    live: i64,
+    live_delta: i64,
     added: bool,
     split: Option<(Vec<u8>, Child)>,
 }
 
-/// Where a walk with a budget goes on.
+/// How a walk with a budget ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Walk {
-    /// The end of the range.
+    /// The walk reached the end of the subtree or of the range.
     Done,
-    /// The visitor wanted no more.
+    /// The visitor stopped, or the range ended inside a leaf.
     Stopped,
-    /// The budget is used up; go on from this key.
-    From(Vec<u8>),
+    /// The budget is spent. Resume from this key.
+    Resume(Vec<u8>),
 }
 
 impl Default for Tree {
@@ -108,8 +110,8 @@ impl Tree {
     }
 
     /// Also returns the size that the key had.
-    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (Entered, Option<u32>) {
-        self.change(key, &mut |versions| match versions {
+    pub(super) fn put(&mut self, key: &[u8], revision: Revision, leased: bool, size: u32) -> (PutOutcome, Option<u32>) {
+        self.modify(key, &mut |versions| match versions {
             Some(versions) => {
                 let previous = versions.live_size();
                 versions.set_size(size);
@@ -118,27 +120,27 @@ impl Tree {
             None => {
                 let mut versions = Versions::first(revision, leased);
                 versions.set_size(size);
-                let entered = Entered {
+                let outcome = PutOutcome {
                     created: revision.main,
                     version: 1,
                     previous: None,
                 };
-                ((entered, None), Some(versions))
+                ((outcome, None), Some(versions))
             }
         })
     }
 
     pub(super) fn tombstone(&mut self, key: &[u8], revision: Revision) -> Result<Revision, NoSuchKey> {
-        self.change(key, &mut |versions| {
+        self.modify(key, &mut |versions| {
             (versions.ok_or(NoSuchKey).and_then(|v| v.tombstone(revision)), None)
         })
     }
 
-    /// Finds the key and has `act` change its versions, or give it some if it has none.
-    pub(super) fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> T {
-        let mend = self.root.change(key, act);
-        self.len += usize::from(mend.added);
-        if let Some((key, right)) = mend.split {
+    /// Runs `update` on the key's versions, and inserts the key if `update` returns new ones.
+    pub(super) fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> T {
+        let fixup = self.root.modify(key, update);
+        self.len += usize::from(fixup.added);
+        if let Some((key, right)) = fixup.split {
             let mut separators = SortedKeys::default();
             separators.insert(0, &key);
             let live = self.root.live + right.live;
@@ -152,10 +154,10 @@ impl Tree {
                 node: Node::Inner(Box::new(inner)),
             };
         }
-        mend.result
+        fixup.result
     }
 
-    /// Live keys of a range, at the newest revision.
+    /// Counts the keys of a range that exist at the newest revision.
     pub(super) fn count(&self, from: &[u8], until: Until<'_>) -> u64 {
         match until {
             Until::Single => u64::from(self.get(from).is_some_and(Versions::live)),
@@ -165,8 +167,7 @@ impl Tree {
         }
     }
 
-    /// Visits keys from `from` on until `end`, about `budget` of them. `live_only` passes over subtrees without live
-    /// keys.
+    /// Visits about `budget` keys of `[from, end)`. `live_only` skips subtrees without live keys.
     pub(super) fn visit(
         &self,
         from: &[u8],
@@ -178,18 +179,18 @@ impl Tree {
         let mut visitor = Visitor {
             end,
             live_only,
-            left: budget,
+            remaining: budget,
             scratch: Vec::new(),
             visit,
         };
         self.root.visit(Some(from), &mut visitor)
     }
 
-    /// Compacts about `budget` keys from `from` on. `Walk::Stopped` does not occur.
+    /// Compacts about `budget` keys from `from` on. Never returns `Walk::Stopped`.
     pub(super) fn compact(&mut self, from: &[u8], at: i64, budget: usize, kept: &mut dyn FnMut(Revision)) -> Walk {
         let mut compactor = Compactor {
             at,
-            left: budget,
+            remaining: budget,
             removed: 0,
             kept,
         };
@@ -209,12 +210,12 @@ impl Tree {
 struct Visitor<'a, 'v> {
     end: Option<&'a [u8]>,
     live_only: bool,
-    left: usize,
+    remaining: usize,
     scratch: Vec<u8>,
     visit: Visit<'v>,
 }
 
-/// What a walk calls for every key: with the key put together, or, cheaper, without it.
+/// A walk's callback. `Versions` is cheaper, because the keys need not be reassembled.
 pub(super) enum Visit<'a> {
     Keys(&'a mut dyn FnMut(&[u8], &Versions) -> bool),
     Versions(&'a mut dyn FnMut(&Versions) -> bool),
@@ -222,23 +223,23 @@ pub(super) enum Visit<'a> {
 
 struct Compactor<'a> {
     at: i64,
-    left: usize,
+    remaining: usize,
     removed: usize,
     kept: &'a mut dyn FnMut(Revision),
 }
 
 impl Child {
-    fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> Mend<T> {
-        let mut mend = match &mut self.node {
-            Node::Leaf(leaf) => leaf.change(key, act),
-            Node::Inner(inner) => inner.change(key, act),
+    fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
+        let mut fixup = match &mut self.node {
+            Node::Leaf(leaf) => leaf.modify(key, update),
+            Node::Inner(inner) => inner.modify(key, update),
         };
-        self.live = self.live.checked_add_signed(mend.live).expect("live keys below zero");
-        if let Some((_, right)) = &mut mend.split {
-            right.live = right.node.counted();
+        self.live = self.live.checked_add_signed(fixup.live_delta).expect("live key count underflows");
+        if let Some((_, right)) = &mut fixup.split {
+            right.live = right.node.count_live();
             self.live -= right.live;
         }
-        mend
+        fixup
     }
 
     fn count(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> u64 {
@@ -271,8 +272,8 @@ impl Child {
                     if i > first && visitor.end.is_some_and(|end| inner.begins_at_or_above(i, end)) {
                         return Walk::Done;
                     }
-                    if i > first && visitor.left == 0 {
-                        return Walk::From(inner.separators.key(i - 1));
+                    if i > first && visitor.remaining == 0 {
+                        return Walk::Resume(inner.separators.key(i - 1));
                     }
                     if visitor.live_only && child.live == 0 {
                         continue;
@@ -299,8 +300,8 @@ impl Child {
         let mut walk = Walk::Done;
         let mut end = first;
         while end < inner.children.len() {
-            if end > first && compactor.left == 0 {
-                walk = Walk::From(inner.separators.key(end - 1));
+            if end > first && compactor.remaining == 0 {
+                walk = Walk::Resume(inner.separators.key(end - 1));
                 break;
             }
             walk = inner.children[end].compact(if end == first { from } else { None }, compactor);
@@ -309,13 +310,13 @@ impl Child {
                 break;
             }
         }
-        inner.tidy(first, end);
+        inner.rebalance(first, end);
         walk
     }
 }
 
 impl Node {
-    fn counted(&self) -> u64 {
+    fn count_live(&self) -> u64 {
         match self {
             Node::Leaf(leaf) => leaf.versions().iter().filter(|v| v.live()).count() as u64,
             Node::Inner(inner) => inner.children.iter().map(|child| child.live).sum(),
@@ -344,27 +345,27 @@ impl Leaf {
         &self.versions[..self.keys.len()]
     }
 
-    fn change<T>(&mut self, key: &[u8], act: &mut Act<'_, T>) -> Mend<T> {
+    fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
         let at = match self.keys.search(key) {
             Ok(at) => {
                 let versions = &mut self.versions[at];
                 let before = versions.live();
-                let (result, _) = act(Some(versions));
+                let (result, _) = update(Some(versions));
                 let live = i64::from(versions.live()) - i64::from(before);
-                return Mend {
+                return Fixup {
                     result,
-                    live,
+                    live_delta: live,
                     added: false,
                     split: None,
                 };
             }
             Err(at) => at,
         };
-        let (result, fresh) = act(None);
-        let Some(versions) = fresh else {
-            return Mend {
+        let (result, new_versions) = update(None);
+        let Some(versions) = new_versions else {
+            return Fixup {
                 result,
-                live: 0,
+                live_delta: 0,
                 added: false,
                 split: None,
             };
@@ -374,16 +375,17 @@ impl Leaf {
         let len = self.keys.len();
         self.versions[at..len].rotate_right(1);
         self.versions[at] = versions;
-        let split = (len > WIDTH).then(|| self.split(at));
-        Mend {
+        let split = (len > MAX_WIDTH).then(|| self.split(at));
+        Fixup {
             result,
-            live,
+            live_delta: live,
             added: true,
             split,
         }
     }
 
-    /// Splits in the middle, or, when keys come in ascending order, so that this leaf stays full.
+    /// Splits in the middle. If the new key is the last one, only that key moves, so ascending inserts leave full
+    /// leaves.
     fn split(&mut self, inserted: usize) -> (Vec<u8>, Child) {
         let len = self.keys.len();
         let middle = if inserted + 1 == len { len - 1 } else { len / 2 };
@@ -403,30 +405,30 @@ impl Leaf {
     }
 
     fn between(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> std::ops::Range<usize> {
-        let place = |key| self.keys.search(key).unwrap_or_else(|at| at);
-        let start = from.map_or(0, place);
-        start..end.map_or(self.keys.len(), place).max(start)
+        let position = |key| self.keys.search(key).unwrap_or_else(|at| at);
+        let start = from.map_or(0, position);
+        start..end.map_or(self.keys.len(), position).max(start)
     }
 
     fn visit(&self, from: Option<&[u8]>, visitor: &mut Visitor<'_, '_>) -> Walk {
         let range = self.between(from, visitor.end);
         let at_end = range.end < self.keys.len();
-        visitor.left = visitor.left.saturating_sub(range.len());
+        visitor.remaining = visitor.remaining.saturating_sub(range.len());
         let Visitor { scratch, visit, .. } = visitor;
-        let whole = match visit {
+        let visited_all = match visit {
             Visit::Keys(visit) => self.keys.visit(range, scratch, |at, key| visit(key, &self.versions[at])),
             Visit::Versions(visit) => self.versions[range].iter().all(visit),
         };
-        match (whole, at_end) {
-            // The range ends within this leaf: nothing to the right is of interest.
+        match (visited_all, at_end) {
+            // The visitor stopped or the range ends in this leaf, so skip the later leaves.
             (false, _) | (true, true) => Walk::Stopped,
             (true, false) => Walk::Done,
         }
     }
 
     fn compact(&mut self, from: Option<&[u8]>, compactor: &mut Compactor<'_>) {
-        compactor.left = compactor.left.saturating_sub(self.keys.len());
-        // What is below was compacted before the leaf was merged or split.
+        compactor.remaining = compactor.remaining.saturating_sub(self.keys.len());
+        // Keys before `from` were compacted by an earlier slice, before this leaf was merged or split.
         let mut at = self.between(from, None).start;
         while at < self.keys.len() {
             let live = self.versions[at].live();

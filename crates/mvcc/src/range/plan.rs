@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::{PIECE_BYTES, Reader};
+use super::{CHUNK_BYTES, Reader};
 use crate::{MvccError, kv};
 
 /// The field `RangeResponse.kvs`.
@@ -21,7 +21,7 @@ enum Pairs {
     Encoded(Vec<Bytes>),
 }
 
-/// The start of a chunk of about [`PIECE_BYTES`].
+/// The start of a chunk of about [`CHUNK_BYTES`].
 #[derive(Clone, Copy, Default)]
 struct Boundary {
     pair: usize,
@@ -37,14 +37,14 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Plans a response and encodes its beginning; `first` gives the bytes wanted for a total length.
+    /// Plans a response and encodes its beginning. `first` maps the total length to the number of bytes to encode now.
     pub fn new(
         reader: &Reader<'_>,
         request: &RangeRequest,
         header: ResponseHeader,
         first: impl Fn(usize) -> usize,
     ) -> Result<(Plan, Vec<Bytes>), MvccError> {
-        let (found, answer) = reader.select(request)?;
+        let (found, result) = reader.select(request)?;
         let count = found.len();
         let pairs = match request.keys_only {
             true => Pairs::Encoded(reader.fetch(found, true)?),
@@ -57,13 +57,13 @@ impl Plan {
         let mut plan = Plan {
             head: head.encode_to_vec(),
             pairs,
-            tail: answer.end().encode_to_vec(),
+            tail: result.trailer().encode_to_vec(),
             boundaries: vec![Boundary::default()],
         };
         let values = plan.pairs.values(reader.keys, 0..count)?;
         let (mut offset, mut chunk_start) = (plan.head.len(), 0);
         for (pair, value) in values.iter().enumerate() {
-            if offset - chunk_start >= PIECE_BYTES {
+            if offset - chunk_start >= CHUNK_BYTES {
                 plan.boundaries.push(Boundary { pair, offset });
                 chunk_start = offset;
             }
@@ -136,7 +136,7 @@ impl Pairs {
             Pairs::Stored(revisions) => &revisions[range],
             Pairs::Encoded(pairs) => return Ok(pairs[range].iter().map(Value::Pending).collect()),
         };
-        // In file order, neighbours share pages.
+        // Fetch in revision order, which is file order, because neighbors share pages.
         let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
         order.sort_unstable();
         let mut values = vec![Value::Stored(&[]); order.len()];

@@ -1,27 +1,26 @@
-//! Key ranges, found by a key inside them: a treap ordered by the ranges' beginnings, in which every node knows how far
-//! the ranges below it reach.
+//! An interval tree that finds the key ranges containing a key. It is a treap ordered by start key, in which each node
+//! tracks the highest end in its subtree.
 //!
-//! A lookup costs the tree's height and the number of ranges found. The tree's shape comes from a fixed sequence of
-//! numbers, so that a simulation that repeats itself does so here too.
+//! The cost of a lookup depends on the tree's height and the number of ranges found. Priorities come from an RNG with a
+//! fixed seed, so simulations are deterministic.
 
 use bytes::Bytes;
 use world::Rng;
 use world::os::SplitMix;
 
-/// Where a range ends.
+/// The end of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Upper {
-    /// Before this key.
+pub(super) enum UpperBound {
+    /// Exclusive.
     Before(Bytes),
-    /// Never.
     Unbounded,
 }
 
-impl Upper {
+impl UpperBound {
     pub fn is_above(&self, key: &[u8]) -> bool {
         match self {
-            Upper::Before(end) => end.as_ref() > key,
-            Upper::Unbounded => true,
+            UpperBound::Before(end) => end.as_ref() > key,
+            UpperBound::Unbounded => true,
         }
     }
 }
@@ -31,41 +30,41 @@ const NONE: u32 = u32::MAX;
 #[derive(Debug)]
 struct Node {
     from: Bytes,
-    until: Upper,
+    until: UpperBound,
     value: u32,
     priority: u64,
     left: u32,
     right: u32,
-    /// The node at or below this one whose range reaches furthest.
+    /// The node with the highest end in this subtree.
     furthest: u32,
 }
 
 #[derive(Debug)]
-pub(super) struct Intervals {
+pub(super) struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: u32,
-    noise: SplitMix,
+    rng: SplitMix,
 }
 
-impl Default for Intervals {
-    fn default() -> Intervals {
-        Intervals {
+impl Default for IntervalTree {
+    fn default() -> IntervalTree {
+        IntervalTree {
             nodes: Vec::new(),
             free: Vec::new(),
             root: NONE,
-            noise: SplitMix(0),
+            rng: SplitMix(0),
         }
     }
 }
 
-impl Intervals {
-    /// Calls `visit` with the value of every range that holds `key`.
+impl IntervalTree {
+    /// Calls `visit` with the value of every range that contains `key`.
     pub fn stab(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
-        self.stab_below(self.root, key, visit);
+        self.stab_subtree(self.root, key, visit);
     }
 
-    fn stab_below(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    fn stab_subtree(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
         let mut at = at;
         while at != NONE {
             let node = &self.nodes[at as usize];
@@ -76,7 +75,7 @@ impl Intervals {
                 at = node.left;
                 continue;
             }
-            self.stab_below(node.left, key, visit);
+            self.stab_subtree(node.left, key, visit);
             if node.until.is_above(key) {
                 visit(node.value);
             }
@@ -85,7 +84,7 @@ impl Intervals {
     }
 
     /// The value of exactly this range.
-    pub fn get(&self, from: &Bytes, until: &Upper) -> Option<u32> {
+    pub fn get(&self, from: &Bytes, until: &UpperBound) -> Option<u32> {
         let mut at = self.root;
         while at != NONE {
             let node = &self.nodes[at as usize];
@@ -98,9 +97,9 @@ impl Intervals {
         None
     }
 
-    /// Adds a range that is not there yet.
-    pub fn insert(&mut self, from: Bytes, until: Upper, value: u32) {
-        let priority = self.noise.next_u64();
+    /// Adds a range, which must not be in the tree.
+    pub fn insert(&mut self, from: Bytes, until: UpperBound, value: u32) {
+        let priority = self.rng.next_u64();
         let (left, right) = self.split(self.root, &from, &until);
         let node = Node {
             from,
@@ -126,29 +125,29 @@ impl Intervals {
         self.root = self.merge(left, right);
     }
 
-    /// Removes a range.
-    pub fn remove(&mut self, from: &Bytes, until: &Upper) {
-        self.root = self.remove_below(self.root, from, until);
+    /// Removes a range, which must be in the tree.
+    pub fn remove(&mut self, from: &Bytes, until: &UpperBound) {
+        self.root = self.remove_from_subtree(self.root, from, until);
     }
 
-    fn remove_below(&mut self, at: u32, from: &Bytes, until: &Upper) -> u32 {
-        assert!(at != NONE, "removing a range that is not there");
+    fn remove_from_subtree(&mut self, at: u32, from: &Bytes, until: &UpperBound) -> u32 {
+        assert!(at != NONE, "range is not in the tree");
         let node = &self.nodes[at as usize];
         let (left, right) = (node.left, node.right);
         match (from, until).cmp(&(&node.from, &node.until)) {
-            std::cmp::Ordering::Less => self.nodes[at as usize].left = self.remove_below(left, from, until),
-            std::cmp::Ordering::Greater => self.nodes[at as usize].right = self.remove_below(right, from, until),
+            std::cmp::Ordering::Less => self.nodes[at as usize].left = self.remove_from_subtree(left, from, until),
+            std::cmp::Ordering::Greater => self.nodes[at as usize].right = self.remove_from_subtree(right, from, until),
             std::cmp::Ordering::Equal => {
                 self.nodes[at as usize].from = Bytes::new();
                 self.free.push(at);
                 return self.merge(left, right);
             }
         }
-        self.mend(at);
+        self.update_furthest(at);
         at
     }
 
-    fn mend(&mut self, at: u32) {
+    fn update_furthest(&mut self, at: u32) {
         let node = &self.nodes[at as usize];
         let below = [node.left, node.right]
             .into_iter()
@@ -164,13 +163,13 @@ impl Intervals {
         self.nodes[at as usize].furthest = furthest;
     }
 
-    /// Splits a subtree into what is below the range and what is above it.
-    fn split(&mut self, at: u32, from: &Bytes, until: &Upper) -> (u32, u32) {
+    /// Splits a subtree into the ranges that sort before this one and those that sort after it.
+    fn split(&mut self, at: u32, from: &Bytes, until: &UpperBound) -> (u32, u32) {
         if at == NONE {
             return (NONE, NONE);
         }
         let node = &self.nodes[at as usize];
-        assert!((&node.from, &node.until) != (from, until), "range is there already");
+        assert!((&node.from, &node.until) != (from, until), "range is already in the tree");
         let parts = if (&node.from, &node.until) < (from, until) {
             let (left, right) = self.split(node.right, from, until);
             self.nodes[at as usize].right = left;
@@ -180,11 +179,11 @@ impl Intervals {
             self.nodes[at as usize].left = right;
             (left, at)
         };
-        self.mend(at);
+        self.update_furthest(at);
         parts
     }
 
-    /// Joins two subtrees, the second of which is above the first.
+    /// Joins two subtrees. All ranges in `right` must sort after those in `left`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NONE || right == NONE {
             return if left == NONE { right } else { left };
@@ -196,7 +195,7 @@ impl Intervals {
             self.nodes[right as usize].left = self.merge(left, self.nodes[right as usize].left);
             right
         };
-        self.mend(top);
+        self.update_furthest(top);
         top
     }
 }

@@ -1,7 +1,7 @@
-//! What waits to be sent on one stream.
+//! The unsent responses of one watch stream.
 //!
-//! Bounded for events, by number and by bytes: who finds it full falls behind. Answers to requests always find room;
-//! the server stops reading requests when there are too many.
+//! Event responses are bounded in number and in bytes: a watcher that finds the queue full falls behind. Control
+//! responses are always accepted, so the server stops reading requests when too many are queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use super::event::EventList;
-use super::{NO_WATCHER, WatchAnswer};
+use super::{NO_WATCHER, RawWatchResponse};
 
-/// Answers with events that a stream may have waiting, beyond two for each of its watchers.
-const MOST_ANSWERS: usize = 256;
-/// Bytes of events that a stream may have waiting. Events shared by neighbouring answers count once.
-pub(super) const MOST_BYTES: usize = 4 << 20;
+/// The limit on queued event responses, in addition to two per watcher.
+const MAX_RESPONSES: usize = 256;
+/// The limit on queued event bytes. Consecutive responses that share an event list are charged once.
+pub(super) const MAX_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(super) enum Item {
-    /// An answer to a request, a cancellation, progress.
-    Control(Box<WatchAnswer>),
+    /// A create, cancel or progress response.
+    Control(Box<RawWatchResponse>),
     Events(EventsItem),
 }
 
@@ -30,7 +30,7 @@ pub(super) struct EventsItem {
     /// `header.revision`.
     pub revision: i64,
     pub list: Arc<EventList>,
-    pub previous: bool,
+    pub prev_kv: bool,
     pub fragment: bool,
 }
 
@@ -40,26 +40,26 @@ pub(super) struct Full;
 #[derive(Default)]
 struct State {
     items: VecDeque<(Item, usize)>,
-    answers: usize,
+    responses: usize,
     bytes: usize,
-    /// The shell has been woken and has not yet found the queue empty.
+    /// The stream's task has been woken, and has not yet found the queue empty.
     woken: bool,
 }
 
 pub(super) struct Queue {
     state: Mutex<State>,
     wake: Arc<dyn Fn() + Send + Sync>,
-    /// Watchers of the stream.
+    /// The number of watchers on the stream.
     pub watchers: AtomicUsize,
-    /// Those that are behind.
-    pub behind: AtomicUsize,
+    /// How many of them are catching up.
+    pub lagging: AtomicUsize,
 }
 
 impl State {
     fn push(&mut self, item: EventsItem) {
         let same = matches!(self.items.back(), Some((Item::Events(last), _)) if Arc::ptr_eq(&last.list, &item.list));
         let charge = if same { 0 } else { item.list.size() };
-        self.answers += 1;
+        self.responses += 1;
         self.bytes += charge;
         self.items.push_back((Item::Events(item), charge));
     }
@@ -71,79 +71,80 @@ impl Queue {
             state: Mutex::default(),
             wake,
             watchers: AtomicUsize::new(0),
-            behind: AtomicUsize::new(0),
+            lagging: AtomicUsize::new(0),
         }
     }
 
-    /// Queues events; true if the shell has to be woken.
+    /// Queues events. Returns true if the caller must wake the stream.
     pub fn push_events(&self, item: EventsItem) -> Result<bool, Full> {
         let mut state = self.state.lock();
-        if state.answers >= MOST_ANSWERS + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MOST_BYTES {
+        if state.responses >= MAX_RESPONSES + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MAX_BYTES {
             return Err(Full);
         }
         state.push(item);
         Ok(!std::mem::replace(&mut state.woken, true))
     }
 
-    /// Queues events that were read for a stream whose queue was empty. The stream is awake.
-    pub fn push_anyway(&self, item: EventsItem) {
+    /// Queues the events of a catch-up step, ignoring the limits. The queue was empty before the step, and the stream
+    /// is being polled.
+    pub fn push_catch_up(&self, item: EventsItem) {
         self.state.lock().push(item);
     }
 
-    /// Queues anything else; true if the shell has to be woken.
-    pub fn push(&self, answer: WatchAnswer) -> bool {
+    /// Queues a control response. Returns true if the caller must wake the stream.
+    pub fn push(&self, response: RawWatchResponse) -> bool {
         let mut state = self.state.lock();
-        state.items.push_back((Item::Control(Box::new(answer)), 0));
+        state.items.push_back((Item::Control(Box::new(response)), 0));
         !std::mem::replace(&mut state.woken, true)
     }
 
     pub fn push_progress(&self, watch_id: i64, revision: i64) -> bool {
-        self.push(WatchAnswer {
+        self.push(RawWatchResponse {
             watch_id,
             revision,
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         })
     }
 
-    pub fn push_refusal(&self, revision: i64, reason: &str) -> bool {
+    pub fn push_rejection(&self, revision: i64, reason: &str) -> bool {
         let cancel_reason = reason.to_owned();
-        self.push(WatchAnswer {
+        self.push(RawWatchResponse {
             watch_id: NO_WATCHER,
             revision,
             created: true,
             canceled: true,
             cancel_reason,
-            ..WatchAnswer::default()
+            ..RawWatchResponse::default()
         })
     }
 
-    /// There is something to do besides the queue; true if the shell has to be woken.
-    pub fn stir(&self) -> bool {
+    /// Requests a poll without queuing anything. Returns true if the caller must wake the stream.
+    pub fn request_wake(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().woken, true)
     }
 
-    /// Takes what waits: up to `most` items, not many more than `bytes` bytes. `None` if there is nothing and no
-    /// watcher is behind either: then the next push will wake.
-    pub fn take(&self, most: usize, bytes: usize) -> Option<Vec<Item>> {
+    /// Takes up to `max_items` items, and stops once they reach `max_bytes`. Returns `None` if the queue is empty and
+    /// no watcher lags. The next push then wakes the stream.
+    pub fn take(&self, max_items: usize, max_bytes: usize) -> Option<Vec<Item>> {
         let mut state = self.state.lock();
         let (mut taken, mut size) = (Vec::new(), 0);
-        while taken.len() < most && size < bytes {
+        while taken.len() < max_items && size < max_bytes {
             let Some((item, charge)) = state.items.pop_front() else { break };
             state.bytes -= charge;
             if let Item::Events(events) = &item {
-                state.answers -= 1;
+                state.responses -= 1;
                 size += events.list.size();
             }
             taken.push(item);
         }
-        if taken.is_empty() && self.behind.load(Ordering::SeqCst) == 0 {
+        if taken.is_empty() && self.lagging.load(Ordering::SeqCst) == 0 {
             state.woken = false;
             return None;
         }
         Some(taken)
     }
 
-    /// Empties the queue; gives the number of events that were in it.
+    /// Empties the queue, and returns the number of events that it held.
     pub fn drain(&self) -> u64 {
         let items = std::mem::take(&mut self.state.lock().items);
         let events = items.iter().map(|(item, _)| {

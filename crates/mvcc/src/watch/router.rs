@@ -1,39 +1,39 @@
-//! Which members (watchers, by number) a key concerns.
+//! Maps a key to the watchers whose key or range matches it.
 //!
-//! Members that watch the same key or the same range form a group: an event is matched with groups, and whatever is
-//! made for a group serves all its members. A member is in one group only, and knows its place there: taking it out
-//! costs the same however many others there are.
+//! Watchers of the same key or range are the *members* of one group, identified by number. Events are matched against
+//! groups, and an event list built for a group serves all of its members. A member is in exactly one group, and its
+//! position there is recorded, so removing it does not depend on the size of the group.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::intervals::{Intervals, Upper};
+use super::intervals::{IntervalTree, UpperBound};
 use super::slots::Slots;
 
-/// What a watcher watches.
+/// A watched key or key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub key: Bytes,
-    /// `None`: the key alone.
-    pub until: Option<Upper>,
+    /// `None` for a single key.
+    pub until: Option<UpperBound>,
 }
 
 impl Target {
-    /// Whether it holds a key that is not below its own.
-    pub fn holds(&self, key: &[u8]) -> bool {
+    /// Whether the target contains `key`. Requires `key >= self.key`.
+    pub fn contains(&self, key: &[u8]) -> bool {
         match &self.until {
             None => key == self.key.as_ref(),
             Some(until) => until.is_above(key),
         }
     }
 
-    /// As a request says it.
+    /// The `range_end` of a request for this target.
     pub fn range_end(&self) -> Bytes {
         match &self.until {
             None => Bytes::new(),
-            Some(Upper::Unbounded) => Bytes::from_static(&[0]),
-            Some(Upper::Before(end)) => end.clone(),
+            Some(UpperBound::Unbounded) => Bytes::from_static(&[0]),
+            Some(UpperBound::Before(end)) => end.clone(),
         }
     }
 }
@@ -44,36 +44,36 @@ struct Group {
     members: Vec<u32>,
 }
 
-/// Where a member is.
+/// A member's group, and its index in that group.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seat {
+struct Location {
     group: u32,
-    place: u32,
+    position: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Router {
     groups: Slots<Group>,
-    /// By member; means something only for those that are in a group.
-    seats: Vec<Seat>,
-    // Never walked through: the order of a hash map would make runs of a simulation differ.
+    /// Indexed by member. The entries of absent members are stale.
+    locations: Vec<Location>,
+    // Never iterated, because a hash map's order would make simulations nondeterministic.
     keys: HashMap<Bytes, u32>,
-    ranges: Intervals,
+    ranges: IntervalTree,
 }
 
 impl Router {
     pub fn insert(&mut self, target: &Target, member: u32) {
-        let group = self.find(target).unwrap_or_else(|| self.open(target));
+        let group = self.find(target).unwrap_or_else(|| self.create_group(target));
         let members = &mut self.groups.at_mut(group).members;
-        let place = u32::try_from(members.len()).expect("no more members than numbers");
+        let position = u32::try_from(members.len()).expect("group size fits in u32");
         members.push(member);
-        if self.seats.len() <= member as usize {
-            self.seats.resize(member as usize + 1, Seat::default());
+        if self.locations.len() <= member as usize {
+            self.locations.resize(member as usize + 1, Location::default());
         }
-        self.seats[member as usize] = Seat { group, place };
+        self.locations[member as usize] = Location { group, position };
     }
 
-    fn open(&mut self, target: &Target) -> u32 {
+    fn create_group(&mut self, target: &Target) -> u32 {
         let group = self.groups.insert(Group {
             target: target.clone(),
             members: Vec::new(),
@@ -87,20 +87,20 @@ impl Router {
         group
     }
 
-    /// Removes a member that is there.
+    /// Removes a member, which must be present.
     pub fn remove(&mut self, member: u32) {
-        let Seat { group, place } = self.seats[member as usize];
+        let Location { group, position } = self.locations[member as usize];
         let members = &mut self.groups.at_mut(group).members;
-        assert_eq!(members.swap_remove(place as usize), member, "a routed watcher");
-        if let Some(moved) = members.get(place as usize) {
-            self.seats[*moved as usize].place = place;
+        assert_eq!(members.swap_remove(position as usize), member, "the watcher is in the router");
+        if let Some(moved) = members.get(position as usize) {
+            self.locations[*moved as usize].position = position;
         }
         if members.is_empty() {
-            self.close(group);
+            self.remove_group(group);
         }
     }
 
-    fn close(&mut self, group: u32) {
+    fn remove_group(&mut self, group: u32) {
         let target = self.groups.remove(group).target;
         match &target.until {
             None => {
@@ -109,7 +109,7 @@ impl Router {
             Some(until) => self.ranges.remove(&target.key, until),
         }
         if self.groups.len() == 0 {
-            // What so many took is not kept for the next few.
+            // Release the capacity that earlier watchers needed.
             *self = Router::default();
         }
     }
@@ -121,7 +121,7 @@ impl Router {
         }
     }
 
-    /// Calls `visit` with every group that a key concerns.
+    /// Calls `visit` with every group that matches `key`.
     pub fn groups_of(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         if let Some(group) = self.keys.get(key) {
             visit(*group);
@@ -133,12 +133,12 @@ impl Router {
         &self.groups.at(group).members
     }
 
-    /// How many groups there are.
+    /// The number of groups.
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
-    /// All groups with what they watch.
+    /// All groups with their targets.
     pub fn groups(&self) -> impl Iterator<Item = (u32, &Target)> {
         self.groups.iter().map(|(number, group)| (number, &group.target))
     }

@@ -1,4 +1,4 @@
-//! The sizes by prefix equal a scan of the database, whatever happened to the store.
+//! The sizes by prefix must equal a scan of the database after any sequence of operations.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -54,7 +54,7 @@ fn sizes_equal_a_scan_after_writes_revocations_compactions_and_restores() {
                     let revision = member.store.revision() - rng.below(3) as i64;
                     let Ok(job) = member.writer.compact(revision) else { continue };
                     member.finish();
-                    member.run(job);
+                    member.run_compaction(job);
                 }
                 1 => drop(member.writer.delete_keys(&[key]).unwrap()),
                 2 => {

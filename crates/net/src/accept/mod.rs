@@ -1,10 +1,10 @@
-//! The way in, for all who connect: clients, other members, and who reads metrics, over TCP and files.
+//! Accepts client, peer and metrics connections, over TCP and Unix sockets.
 //!
-//! From a [`Listener`] come [`Arrival`]s, each with a place of its own; an arrival that has made
-//! itself known (a TLS handshake, the first words) is a [`Guest`], and what it wants is served by others.
+//! A [`Listener`] yields [`Incoming`] connections, each holding a [`ConnectionSlot`]. After the TLS handshake and
+//! protocol detection, a connection is [`Established`], and the caller serves it.
 
+mod limiter;
 mod listener;
-mod places;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -18,123 +18,131 @@ use telemetry::log::{self, Level, error_field, field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
+pub use crate::deprecated::accept::*;
 use crate::tls::{self, ClientIdentity, ServerTls};
+pub use limiter::{ConnectionLimiter, ConnectionSlot};
 use listener::Accepted;
 pub use listener::Listener;
-pub use places::{Place, Places};
 pub use stream::Stream;
 
-/// How long a TLS handshake may take, and the rest of the first words after their beginning: etcd's
-/// `tlsHandshakeTimeout`.
+/// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
-/// How long nothing is accepted after a failure; doubled by each that follows. Those of Go's servers.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff after a failed accept doubles from this up to the maximum, as in Go's servers.
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A connection that nobody has listened to yet.
-pub struct Arrival {
+/// An accepted connection from which nothing has been read.
+pub struct Incoming {
     socket: Accepted,
-    place: Place,
+    slot: ConnectionSlot,
 }
 
-/// Hands over each connection that comes, until `stop` says true. Who comes when all places are taken waits for one.
-pub async fn accept(listener: Listener, places: Places, mut stop: watch::Receiver<bool>, hand_over: impl Fn(Arrival)) {
-    let listener = match listener.wait() {
+/// Passes each new connection to `dispatch` until `stop` becomes true. At the limit, a connection waits for a slot.
+pub async fn accept(
+    listener: Listener,
+    limiter: ConnectionLimiter,
+    mut stop: watch::Receiver<bool>,
+    dispatch: impl Fn(Incoming),
+) {
+    let listener = match listener.register() {
         Ok(listener) => listener,
         Err(error) => log::fatal("failed to wait for connections", &[error_field(&error)]),
     };
-    let mut pause = Duration::ZERO;
+    let mut backoff = Duration::ZERO;
     loop {
-        let arrival = async {
+        let incoming = async {
             let socket = listener.accept().await?;
-            let place = places.take().await;
-            Ok::<_, io::Error>(Arrival { socket, place })
+            let slot = limiter.take().await;
+            Ok::<_, io::Error>(Incoming { socket, slot })
         };
-        let arrival = tokio::select! {
-            arrival = arrival => arrival,
+        let incoming = tokio::select! {
+            incoming = incoming => incoming,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        match arrival {
-            Ok(arrival) => {
-                pause = Duration::ZERO;
-                hand_over(arrival);
+        match incoming {
+            Ok(incoming) => {
+                backoff = Duration::ZERO;
+                dispatch(incoming);
             }
-            // It has gone before it was its turn.
+            // The client disconnected while it was in the backlog.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                // Most likely no descriptor is left. Told once, not as long as it lasts.
-                if pause.is_zero() {
+                // Most likely out of file descriptors. Log only the first of consecutive failures.
+                if backoff.is_zero() {
                     log::warn("failed to accept a connection", &[error_field(&compat::errno::reason(&error))]);
                 }
-                places.send_one_away();
-                pause = (2 * pause).clamp(FIRST_PAUSE, LONGEST_PAUSE);
-                tokio::time::sleep(pause).await;
+                limiter.evict_oldest();
+                backoff = (2 * backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
+                tokio::time::sleep(backoff).await;
             }
         }
     }
 }
 
-/// Who may come in by a listener.
+/// The handshake rules of a listener.
 #[derive(Clone)]
 pub struct Admission {
-    /// Who is expected, for the log: `client` or `peer`.
+    /// `client` or `peer`, for the log.
     pub endpoint: &'static str,
     pub tls: Option<Arc<ServerTls>>,
-    /// Connections without TLS are served, too, where there is TLS.
+    /// Also accepts plaintext connections if `tls` is set.
     pub plain: bool,
-    /// A certificate has to name the address that it comes from.
+    /// Checks a client certificate's SANs against the connection's source address.
     pub check_holder: bool,
-    /// How long who has come in may say nothing. Without a limit it may as long as there is room: clients open
-    /// connections in advance.
+    /// The timeout for the first byte. With `None`, an unused connection stays open until its slot is needed, because
+    /// clients open connections in advance.
     pub silence: Option<Duration>,
 }
 
-/// A connection that has made itself known.
-pub struct Guest {
-    /// Nothing of it was read yet.
+/// A connection that has completed the TLS handshake, if any, and protocol detection.
+pub struct Established {
+    /// Reads start at the first byte: protocol detection has consumed nothing.
     pub stream: Stream,
-    /// Nobody comes from elsewhere to a file, so there is no address.
+    /// `None` on a Unix socket.
     pub address: Option<SocketAddr>,
     pub is_tls: bool,
-    /// What its certificate says, if it has shown one.
+    /// From the client certificate, if one was presented.
     pub identity: Option<ClientIdentity>,
-    /// To be kept as long as the connection.
-    pub place: Place,
+    /// The connection's slot. Hold it until the connection closes.
+    pub place: ConnectionSlot,
 }
 
-impl Arrival {
-    /// The connection as it is, and its place. Has to be called where the connection is to live.
+impl Incoming {
+    /// Returns the raw stream and its slot, without a handshake. Call this on the runtime that will serve the
+    /// connection.
     ///
     /// # Errors
-    /// When the system can't wait for it.
-    pub fn into_stream(self) -> io::Result<(Stream, Place)> {
+    /// The socket cannot be registered with the runtime.
+    pub fn into_stream(self) -> io::Result<(Stream, ConnectionSlot)> {
         let stream = match self.socket {
             Accepted::Tcp(socket, _) => TcpStream::from_std(socket)?.into(),
             Accepted::Unix(socket) => UnixStream::from_std(socket)?.into(),
         };
-        Ok((stream, self.place))
+        Ok((stream, self.slot))
     }
 
-    /// Waits until the connection has made itself known. `None`: it is not let in, has gone, was silent while others
-    /// needed its place, or `stop` says true. Has to be called where the connection is to live.
-    pub async fn greet(self, admission: &Admission, stop: &mut watch::Receiver<bool>) -> Option<Guest> {
+    /// Performs the TLS handshake, if any, and detects the protocol. Call this on the runtime that will serve the
+    /// connection.
+    ///
+    /// Returns `None` if the connection is rejected, closed or evicted, or if `stop` becomes true.
+    pub async fn handshake(self, admission: &Admission, stop: &mut watch::Receiver<bool>) -> Option<Established> {
         let address = match self.socket {
             Accepted::Tcp(_, address) => Some(address),
             Accepted::Unix(_) => None,
         };
-        let (stream, mut place) = self.into_stream().ok()?;
-        let known = admission.meet(stream, address);
-        let known = tokio::select! {
-            known = place.while_silent(known) => known?,
+        let (stream, mut slot) = self.into_stream().ok()?;
+        let negotiated = admission.negotiate(stream, address);
+        let negotiated = tokio::select! {
+            negotiated = slot.run_evictable(negotiated) => negotiated?,
             _ = stop.wait_for(|stop| *stop) => return None,
         };
-        match known {
-            Ok(known) => known.map(|(stream, is_tls, identity)| Guest {
+        match negotiated {
+            Ok(negotiated) => negotiated.map(|(stream, is_tls, identity)| Established {
                 stream,
                 address,
                 is_tls,
                 identity,
-                place,
+                place: slot,
             }),
             Err(error) => {
                 log::debug("a connection closed before sending any data", &[error_field(&error)]);
@@ -145,7 +153,7 @@ impl Arrival {
 }
 
 impl Admission {
-    /// That of clients, and of who reads metrics.
+    /// The rules of client and metrics listeners.
     pub fn of_clients(tls: Option<Arc<ServerTls>>) -> Admission {
         Admission {
             endpoint: "client",
@@ -157,42 +165,43 @@ impl Admission {
     }
 }
 
-type Known = (Stream, bool, Option<ClientIdentity>);
+/// The stream, whether it uses TLS, and the client's identity.
+type Negotiated = (Stream, bool, Option<ClientIdentity>);
 
 impl Admission {
-    /// `None`: it has hung up, or was sent away.
-    async fn meet(&self, mut stream: Stream, address: Option<SocketAddr>) -> io::Result<Option<Known>> {
+    /// Returns `None` if the client disconnected or was rejected.
+    async fn negotiate(&self, mut stream: Stream, address: Option<SocketAddr>) -> io::Result<Option<Negotiated>> {
         let mut tls = self.tls.as_ref();
         if self.plain && tls.is_some() {
-            if !stream.hear().await? {
+            if !stream.peek().await? {
                 return Ok(None);
             }
             tls = tls.filter(|_| stream.is_tls_handshake());
         }
         let mut identity = None;
         if let Some(tls) = tls {
-            match self.shake_hands(tls, stream, address).await {
-                Ok((secured, shown)) => (stream, identity) = (secured, shown),
-                Err(refusal) => {
-                    refusal.report(self.endpoint, address);
+            match self.accept_tls(tls, stream, address).await {
+                Ok((tls_stream, presented)) => (stream, identity) = (tls_stream, presented),
+                Err(rejection) => {
+                    rejection.report(self.endpoint, address);
                     return Ok(None);
                 }
             }
         }
-        let heard = match self.silence {
-            Some(silence) => tokio::time::timeout(silence, stream.hear()).await?,
-            None => stream.hear().await,
+        let is_detected = match self.silence {
+            Some(silence) => tokio::time::timeout(silence, stream.peek()).await?,
+            None => stream.peek().await,
         };
-        let heard = heard? && tokio::time::timeout(HANDSHAKE_LIMIT, stream.hear_out()).await??;
-        Ok(heard.then_some((stream, tls.is_some(), identity)))
+        let is_detected = is_detected? && tokio::time::timeout(HANDSHAKE_LIMIT, stream.detect_protocol()).await??;
+        Ok(is_detected.then_some((stream, tls.is_some(), identity)))
     }
 
-    async fn shake_hands(
+    async fn accept_tls(
         &self,
         tls: &ServerTls,
         mut stream: Stream,
         address: Option<SocketAddr>,
-    ) -> Result<(Stream, Option<ClientIdentity>), Refusal> {
+    ) -> Result<(Stream, Option<ClientIdentity>), Rejection> {
         let accepting = async {
             let config = if stream.filter_hello().await? {
                 tls.config_for_hidden_name()
@@ -202,11 +211,11 @@ impl Admission {
             tokio_rustls::TlsAcceptor::from(config).accept(stream).await
         };
         let stream = match tokio::time::timeout(HANDSHAKE_LIMIT, accepting).await {
-            Ok(accepted) => accepted.map_err(Refusal::before)?,
-            Err(_) => return Err(Refusal::before(io::Error::other("i/o timeout"))),
+            Ok(accepted) => accepted.map_err(Rejection::in_handshake)?,
+            Err(_) => return Err(Rejection::in_handshake(io::Error::other("i/o timeout"))),
         };
         let session = stream.get_ref().1;
-        let refused = |identity, error| Refusal {
+        let rejected = |identity, error| Rejection {
             server_name: session.server_name().unwrap_or_default().to_owned(),
             identity,
             error,
@@ -214,28 +223,28 @@ impl Admission {
         };
         let identity = tls
             .admit(session.peer_certificates())
-            .map_err(|error| refused(None, error.to_string()))?;
+            .map_err(|error| rejected(None, error.to_string()))?;
         if let (Some(identity), Some(address), true) = (&identity, address, self.check_holder) {
-            let checked = tls::verify_holder(identity, address.ip()).await;
-            checked.map_err(|error| refused(Some(identity.clone()), error))?;
+            let checked = tls::verify_source_address(identity, address.ip()).await;
+            checked.map_err(|error| rejected(Some(identity.clone()), error))?;
         }
         Ok((stream.into(), identity))
     }
 }
 
-/// Who was sent away, as far as is known, and why.
-struct Refusal {
+/// A failed TLS handshake or certificate check, with what is known of the client.
+struct Rejection {
     server_name: String,
     identity: Option<ClientIdentity>,
     error: String,
-    /// It went by itself, as port scanners and health checks do.
+    /// The client disconnected first, as port scanners and health checks do.
     hung_up: bool,
 }
 
-impl Refusal {
-    /// In the handshake already: nothing is known but the reason.
-    fn before(error: io::Error) -> Refusal {
-        Refusal {
+impl Rejection {
+    /// The handshake itself failed, so only the error is known.
+    fn in_handshake(error: io::Error) -> Rejection {
+        Rejection {
             server_name: String::new(),
             identity: None,
             hung_up: error.kind() == io::ErrorKind::UnexpectedEof,

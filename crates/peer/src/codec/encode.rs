@@ -1,8 +1,8 @@
-//! Writes raft messages with every scalar field present, zero or not.
+//! Encodes Raft messages with every scalar field present, even if it is zero.
 //!
-//! Members up to 3.6 were compiled by a generator that writes and expects it so; 3.7 reads both forms. What prost would
-//! write leaves zeros out, hence this encoder. `vote` and `responses` never travel between members and are not written.
-//! A payload is copied exactly once, into the buffer that goes to the socket.
+//! The protobuf generator of etcd 3.6 and earlier writes and expects this form; 3.7 reads both. prost would omit zeros,
+//! hence this encoder. `vote` and `responses` are local to a member, and are not written. A payload is copied exactly
+//! once, into the buffer that goes to the socket.
 
 use api::pb::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::{BufMut, BytesMut};
@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
 
-/// Bytes that [`put_message`] will write.
+/// The number of bytes that [`put_message`] writes.
 pub fn message_len(message: &Message) -> usize {
     let scalars = [
         wire_type(message),
@@ -29,7 +29,7 @@ pub fn message_len(message: &Message) -> usize {
     scalars.iter().map(|value| 1 + varint_len(*value)).sum::<usize>() + entries + snapshot + context
 }
 
-/// Appends the message.
+/// Appends the protobuf encoding of `message`, without a length prefix.
 pub fn put_message(message: &Message, out: &mut BytesMut) {
     put_scalar(out, 1, wire_type(message));
     put_scalar(out, 2, message.to());
@@ -38,23 +38,23 @@ pub fn put_message(message: &Message, out: &mut BytesMut) {
     put_scalar(out, 5, message.log_term());
     put_scalar(out, 6, message.index());
     for entry in &message.entries {
-        put_head(out, 7, entry_len(entry));
+        put_tag_and_length(out, 7, entry_len(entry));
         put_entry(entry, out);
     }
     put_scalar(out, 8, message.commit());
     if let Some(snapshot) = snapshot_to_write(message) {
-        put_head(out, 9, snapshot_len(snapshot));
+        put_tag_and_length(out, 9, snapshot_len(snapshot));
         put_snapshot(snapshot, out);
     }
     put_scalar(out, 10, u64::from(message.reject()));
     put_scalar(out, 11, message.reject_hint());
     if let Some(context) = &message.context {
-        put_head(out, 12, context.len());
+        put_tag_and_length(out, 12, context.len());
         out.put_slice(context);
     }
 }
 
-/// Bytes that [`put_entry`] will write.
+/// The number of bytes that [`put_entry`] writes.
 pub fn entry_len(entry: &Entry) -> usize {
     3 + varint_len(int_value(entry.r#type.unwrap_or_default()))
         + varint_len(entry.term())
@@ -62,18 +62,18 @@ pub fn entry_len(entry: &Entry) -> usize {
         + entry.data.as_ref().map_or(0, |data| field_len(data.len()))
 }
 
-/// Appends a log entry.
+/// Appends the protobuf encoding of `entry`, without a length prefix.
 pub fn put_entry(entry: &Entry, out: &mut BytesMut) {
     put_scalar(out, 1, int_value(entry.r#type.unwrap_or_default()));
     put_scalar(out, 2, entry.term());
     put_scalar(out, 3, entry.index());
     if let Some(data) = &entry.data {
-        put_head(out, 4, data.len());
+        put_tag_and_length(out, 4, data.len());
         out.put_slice(data);
     }
 }
 
-/// An empty snapshot means none, except where the message is about one.
+/// An empty snapshot is omitted, except in a MsgSnap.
 fn snapshot_to_write(message: &Message) -> Option<&Snapshot> {
     let snapshot = message.snapshot.as_ref()?;
     (message.r#type() == MessageType::MsgSnap || !super::is_empty_snapshot(snapshot)).then_some(snapshot)
@@ -86,13 +86,13 @@ fn snapshot_len(snapshot: &Snapshot) -> usize {
 
 fn put_snapshot(snapshot: &Snapshot, out: &mut BytesMut) {
     if let Some(data) = &snapshot.data {
-        put_head(out, 1, data.len());
+        put_tag_and_length(out, 1, data.len());
         out.put_slice(data);
     }
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let conf_state = metadata.conf_state.clone().unwrap_or_default();
-    put_head(out, 2, metadata_len(&metadata));
-    put_head(out, 1, conf_state_len(&conf_state));
+    put_tag_and_length(out, 2, metadata_len(&metadata));
+    put_tag_and_length(out, 1, conf_state_len(&conf_state));
     put_conf_state(&conf_state, out);
     put_scalar(out, 2, metadata.index());
     put_scalar(out, 3, metadata.term());
@@ -103,7 +103,7 @@ fn metadata_len(metadata: &SnapshotMetadata) -> usize {
     field_len(conf_state) + 2 + varint_len(metadata.index()) + varint_len(metadata.term())
 }
 
-/// The four id lists of a ConfState under their field numbers; written one id a field, as etcd's schema has them.
+/// The ID lists of a ConfState with their field numbers. They are not packed, as in etcd's schema.
 fn id_lists(conf_state: &ConfState) -> [(u8, &[u64]); 4] {
     [
         (1, &conf_state.voters),
@@ -127,7 +127,7 @@ fn put_conf_state(conf_state: &ConfState, out: &mut BytesMut) {
     put_scalar(out, 5, u64::from(conf_state.auto_leave()));
 }
 
-/// A protobuf enum on the wire: sign-extended, though no value here is negative.
+/// The varint value of a protobuf enum. It is sign-extended, although no value here is negative.
 fn int_value(value: i32) -> u64 {
     i64::from(value) as u64
 }
@@ -139,7 +139,7 @@ fn wire_type(message: &Message) -> u64 {
     }
 }
 
-/// One byte of key, the length, the content. All field numbers here are below 16.
+/// The size of a length-delimited field. The tag takes one byte, because all field numbers here are below 16.
 fn field_len(content: usize) -> usize {
     1 + varint_len(content as u64) + content
 }
@@ -162,7 +162,7 @@ fn put_scalar(out: &mut BytesMut, field: u8, value: u64) {
     put_varint(out, value);
 }
 
-fn put_head(out: &mut BytesMut, field: u8, length: usize) {
+fn put_tag_and_length(out: &mut BytesMut, field: u8, length: usize) {
     out.put_u8(field << 3 | LENGTH);
     put_varint(out, length as u64);
 }
@@ -174,7 +174,7 @@ mod tests {
     use prost::Message as _;
 
     #[test]
-    fn lengths_of_varints() {
+    fn varint_len_matches_encoding() {
         for value in [0, 1, 127, 128, 16383, 16384, u64::MAX >> 1, u64::MAX] {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_decoder_that_knows_fences_sees_a_fenced_proposal() {
+    fn fenced_proposal_has_its_own_wire_type() {
         for (term, on_the_wire) in [(0, MessageType::MsgProp as i32), (5, 102)] {
             let proposal = Message {
                 r#type: Some(MessageType::MsgProp as i32),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_with_every_field_comes_back() {
+    fn snapshot_with_every_field_round_trips() {
         let message = Message {
             r#type: Some(MessageType::MsgSnap as i32),
             to: Some(u64::MAX),

@@ -1,11 +1,11 @@
-//! The `message` stream: a length, then a message, again and again.
+//! The codec of the `message` stream. Each frame is a big-endian `u64` length, followed by a message.
 
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{CodecError, Frame, STREAM_LIMIT, checked_length, decode_message, encode, peek_u64};
 
-/// What a decoder takes from the allocator at a time.
+/// Initial capacity of a decoder's buffer.
 pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Appends one frame.
@@ -16,7 +16,7 @@ pub fn put_stream_message(message: &Message, out: &mut BytesMut) {
     encode::put_message(message, out);
 }
 
-/// Appends the frame that says "alive": a heartbeat from nobody to nobody.
+/// Appends a link heartbeat: a MsgHeartbeat whose `from` and `to` are 0.
 pub fn put_link_heartbeat(out: &mut BytesMut) {
     let heartbeat = Message {
         r#type: Some(MessageType::MsgHeartbeat as i32),
@@ -29,7 +29,7 @@ pub(super) fn is_link_heartbeat(message: &Message) -> bool {
     message.r#type() == MessageType::MsgHeartbeat && message.from() == 0 && message.to() == 0
 }
 
-/// Reads the stream, fed as bytes arrive.
+/// An incremental decoder of the `message` stream.
 pub struct MessageDecoder {
     buffer: BytesMut,
     limit: u64,
@@ -42,7 +42,7 @@ impl Default for MessageDecoder {
 }
 
 impl MessageDecoder {
-    /// A decoder that refuses frames of more than `limit` bytes.
+    /// Creates a decoder that rejects frames of more than `limit` bytes.
     pub fn with_limit(limit: u64) -> MessageDecoder {
         MessageDecoder {
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
@@ -59,10 +59,10 @@ impl MessageDecoder {
         self.buffer.unsplit(bytes);
     }
 
-    /// The next frame, if all of it has arrived.
+    /// Returns the next frame, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// The stream is of no more use.
+    /// The frame is too long or malformed. The caller must close the stream.
     pub fn frame(&mut self) -> Result<Option<Frame>, CodecError> {
         let Some(length) = peek_u64(&self.buffer) else {
             return Ok(None);
@@ -80,12 +80,12 @@ impl MessageDecoder {
         }))
     }
 
-    /// Bytes that have arrived and belong to no frame yet.
+    /// The number of bytes received after the last returned frame.
     pub fn unread(&self) -> usize {
         self.buffer.len()
     }
 
-    /// What came behind the last frame.
+    /// Returns the bytes received after the last returned frame.
     pub fn into_rest(self) -> Bytes {
         self.buffer.freeze()
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_heartbeats_of_every_version() {
+    fn decodes_link_heartbeats_of_every_version() {
         let v3_7 = "0808";
         let v3_6 = "0808100018002000280030004000500058006800";
         let v3_5 = "08081000180020002800300040004a0a12080a0228001000180050005800";
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn our_link_heartbeat_is_the_form_of_3_6_without_the_vote() {
+    fn link_heartbeat_matches_3_6_without_vote() {
         let mut out = BytesMut::new();
         put_link_heartbeat(&mut out);
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_its_bytes_arrive() {
+    fn rejects_oversized_frame_by_its_length_prefix() {
         for length in [11, u64::MAX, 1 << 40] {
             let mut decoder = MessageDecoder::with_limit(10);
             decoder.push(&length.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Reads the recorded traffic in tests/data/fixtures/peer: bytes of each connection, and what they were decoded to.
+//! Loads the captured traffic in tests/data/fixtures/peer: each connection's raw bytes, and their decoded form.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -10,25 +10,25 @@ use serde_json::Value;
 /// One connection's bytes in both directions.
 #[derive(Default)]
 pub struct Conn {
-    /// From the dialler.
+    /// From the dialer to the listener.
     pub up: Vec<u8>,
-    /// Back to it.
+    /// From the listener to the dialer.
     pub down: Vec<u8>,
 }
 
 pub struct Capture {
     pub name: &'static str,
-    /// The first line: members, their versions and ids.
-    pub about: Value,
+    /// The file's first line: the members, with their versions and IDs.
+    pub metadata: Value,
     pub conns: BTreeMap<i64, Conn>,
-    /// The lines of the decoded file behind the first.
+    /// The lines of the decoded file, except the first.
     pub decoded: Vec<Value>,
 }
 
 impl Capture {
     pub fn load(name: &'static str) -> Capture {
         let mut raw = lines(&format!("{name}.raw.jsonl.gz")).into_iter();
-        let about = raw.next().expect("a first line");
+        let metadata = raw.next().expect("a first line");
         let mut conns: BTreeMap<i64, Conn> = BTreeMap::new();
         for line in raw {
             let Some(number) = line["conn"].as_i64() else { continue };
@@ -43,18 +43,18 @@ impl Capture {
         let decoded = lines(&format!("{name}.decoded.jsonl.gz")).into_iter().skip(1).collect();
         Capture {
             name,
-            about,
+            metadata,
             conns,
             decoded,
         }
     }
 
     pub fn version_of(&self, member: &str) -> &str {
-        self.about["members"][member]["version"].as_str().expect("a version")
+        self.metadata["members"][member]["version"].as_str().expect("a version")
     }
 
     pub fn id_of(&self, member: &str) -> u64 {
-        hex(self.about["ids"][member].as_str().expect("an id"))
+        hex(self.metadata["ids"][member].as_str().expect("an id"))
     }
 
     /// The decoded lines of one kind.
@@ -64,8 +64,8 @@ impl Capture {
 }
 
 fn lines(file: &str) -> Vec<Value> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/fixtures/peer");
-    let file = std::fs::File::open(folder.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/fixtures/peer");
+    let file = std::fs::File::open(dir.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let mut text = String::new();
     GzDecoder::new(file).read_to_string(&mut text).expect("gzip");
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -78,26 +78,26 @@ pub fn hex(text: &str) -> u64 {
 pub fn base64(text: &str) -> Vec<u8> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut bits, mut held) = (0u32, 0);
+    let (mut bits, mut bit_count) = (0u32, 0);
     for digit in text.bytes().take_while(|digit| *digit != b'=') {
         let value = ALPHABET.iter().position(|letter| *letter == digit).expect("base64");
         bits = bits << 6 | value as u32;
-        held += 6;
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held) as u8);
+        bit_count += 6;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            bytes.push((bits >> bit_count) as u8);
         }
     }
     bytes
 }
 
-/// The head of the first HTTP message in `bytes`, and what follows.
+/// Splits the first HTTP message in `bytes` into its start line and headers, and the remaining bytes.
 pub fn split_head(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     Some((String::from_utf8_lossy(&bytes[..end]).into_owned(), &bytes[end + 4..]))
 }
 
-/// The first line and the headers of a head, names in lower case, sorted.
+/// Returns the start line, and the headers by lower-case name.
 pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
     let mut lines = head.lines();
     let first = lines.next().unwrap_or_default().to_owned();
@@ -108,7 +108,7 @@ pub fn parse_head(head: &str) -> (String, BTreeMap<String, String>) {
     )
 }
 
-/// The content of a chunked body, as far as it was recorded.
+/// Decodes a chunked body, which the capture may have truncated.
 pub fn dechunk(mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let Some(end) = bytes.windows(2).position(|two| two == b"\r\n") {

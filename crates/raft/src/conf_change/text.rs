@@ -1,4 +1,4 @@
-//! Changes as text: `v1 l2 r3 u4` in scripts, `ConfChangeAddNode(1)` in messages for people.
+//! Text forms of changes: `v1 l2 r3 u4` in test scripts, and `ConfChangeAddNode(1)` for diagnostics.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use api::pb::raftpb::{ConfChangeSingle, ConfChangeType};
 
 use super::single;
 
-/// What is wrong with a list of changes.
+/// An invalid token in a list of changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseChangesError {
     #[error("unknown token {0}")]
@@ -17,24 +17,24 @@ pub enum ParseChangesError {
     Number(String),
 }
 
-/// Reads `v1 l2 r3 u4`: voter, learner, remove, update.
+/// Parses `v1 l2 r3 u4`: add voter, add learner, remove, update.
 ///
 /// # Errors
-/// With the word that is not of that form.
+/// A token is not one of those letters followed by a node ID.
 pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesError> {
     text.split_whitespace()
-        .map(|word| {
-            let mut letters = word.chars();
+        .map(|token| {
+            let mut letters = token.chars();
             let (letter, number) = (letters.next(), letters.as_str());
             if number.is_empty() {
-                return Err(ParseChangesError::Token(word.to_owned()));
+                return Err(ParseChangesError::Token(token.to_owned()));
             }
             let kind = match letter {
                 Some('v') => ConfChangeType::ConfChangeAddNode,
                 Some('l') => ConfChangeType::ConfChangeAddLearnerNode,
                 Some('r') => ConfChangeType::ConfChangeRemoveNode,
                 Some('u') => ConfChangeType::ConfChangeUpdateNode,
-                _ => return Err(ParseChangesError::Letter(word.to_owned())),
+                _ => return Err(ParseChangesError::Letter(token.to_owned())),
             };
             let id = number.parse().map_err(|_| ParseChangesError::Number(number.to_owned()))?;
             Ok(single(kind, id))
@@ -42,11 +42,11 @@ pub fn parse_changes(text: &str) -> Result<Vec<ConfChangeSingle>, ParseChangesEr
         .collect()
 }
 
-/// Writes what [`parse_changes`] reads.
+/// Formats changes in the syntax of [`parse_changes`].
 pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {
-        let gap = if text.is_empty() { "" } else { " " };
+        let separator = if text.is_empty() { "" } else { " " };
         let letter = match ConfChangeType::try_from(change.r#type.unwrap_or_default()) {
             Ok(ConfChangeType::ConfChangeAddNode) => "v",
             Ok(ConfChangeType::ConfChangeAddLearnerNode) => "l",
@@ -54,7 +54,7 @@ pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
             Ok(ConfChangeType::ConfChangeUpdateNode) => "u",
             Err(_) => "unknown",
         };
-        let _ = write!(text, "{gap}{letter}{}", change.node_id.unwrap_or_default());
+        let _ = write!(text, "{separator}{letter}{}", change.node_id.unwrap_or_default());
     }
     text
 }
@@ -63,12 +63,12 @@ pub fn show_changes(changes: &[ConfChangeSingle]) -> String {
 pub fn describe_changes(changes: &[ConfChangeSingle]) -> String {
     let mut text = String::new();
     for change in changes {
-        let gap = if text.is_empty() { "" } else { " " };
+        let separator = if text.is_empty() { "" } else { " " };
         let number = change.r#type.unwrap_or_default();
         let id = change.node_id.unwrap_or_default();
         let _ = match ConfChangeType::try_from(number) {
-            Ok(kind) => write!(text, "{gap}{}({id})", kind.as_str_name()),
-            Err(_) => write!(text, "{gap}{number}({id})"),
+            Ok(kind) => write!(text, "{separator}{}({id})", kind.as_str_name()),
+            Err(_) => write!(text, "{separator}{number}({id})"),
         };
     }
     text

@@ -1,4 +1,4 @@
-//! A [`Storage`] in memory. The member keeps its log's tail in one; the write-ahead log holds the same on disk.
+//! An in-memory [`Storage`]. A member keeps the tail of its Raft log in one; the WAL holds the durable copy.
 
 use std::collections::VecDeque;
 
@@ -8,12 +8,12 @@ use bytes::Bytes;
 use super::size::limit_len;
 use super::storage::{Storage, StorageError};
 
-/// A log in memory: hard state, newest snapshot, and the entries behind a compaction point.
+/// The hard state, the latest snapshot, and the entries after the compaction point.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStorage {
     hard_state: HardState,
     snapshot: Snapshot,
-    /// The position before the first entry.
+    /// The index before the first entry.
     offset: u64,
     offset_term: u64,
     entries: VecDeque<Entry>,
@@ -40,13 +40,13 @@ impl MemoryStorage {
         self.hard_state = hard_state;
     }
 
-    /// Replaces everything with the snapshot. One at index 0 holds just the configuration with which a log begins.
+    /// Replaces all entries with the snapshot. A snapshot at index 0 only sets the initial configuration.
     ///
     /// # Errors
-    /// `SnapOutOfDate` if the stored one is as new.
+    /// `SnapOutOfDate` if the stored snapshot is at least as recent.
     pub fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
-        let (index, term) = position(&snapshot);
-        let stored = position(&self.snapshot).0;
+        let (index, term) = index_and_term(&snapshot);
+        let stored = index_and_term(&self.snapshot).0;
         if stored >= index && stored > 0 {
             return Err(StorageError::SnapOutOfDate);
         }
@@ -57,23 +57,24 @@ impl MemoryStorage {
         Ok(())
     }
 
-    /// Makes a snapshot at `index` of what the application hands over, and keeps it as the newest.
+    /// Stores `data` as the latest snapshot, at `index`. Without `conf_state`, it keeps the previous configuration.
     ///
     /// # Errors
-    /// `SnapOutOfDate` if the stored one is as new, `Unavailable` if the log does not reach `index`.
+    /// `SnapOutOfDate` if the stored snapshot is at least as recent, `Compacted` or `Unavailable` if the term of
+    /// `index` is unknown.
     pub fn create_snapshot(
         &mut self,
         index: u64,
         conf_state: Option<ConfState>,
         data: Bytes,
     ) -> Result<&Snapshot, StorageError> {
-        if index <= position(&self.snapshot).0 {
+        if index <= index_and_term(&self.snapshot).0 {
             return Err(StorageError::SnapOutOfDate);
         }
         let term = self.term(index)?;
-        let before = self.snapshot.metadata.take();
+        let previous = self.snapshot.metadata.take();
         self.snapshot.metadata = Some(SnapshotMetadata {
-            conf_state: conf_state.or(before.and_then(|metadata| metadata.conf_state)),
+            conf_state: conf_state.or(previous.and_then(|metadata| metadata.conf_state)),
             index: Some(index),
             term: Some(term),
         });
@@ -81,8 +82,8 @@ impl MemoryStorage {
         Ok(&self.snapshot)
     }
 
-    /// The position behind which the entries up to `index` hold at most `bytes`.
-    pub fn back_from(&self, index: u64, bytes: u64) -> u64 {
+    /// The lowest index such that the entries after it, up to `index`, hold at most `bytes` of payload.
+    pub fn retention_boundary(&self, index: u64, bytes: u64) -> u64 {
         let held = index.saturating_sub(self.offset).min(self.entries.len() as u64) as usize;
         let mut room = bytes;
         let fitting = self.entries.range(..held).rev().take_while(|entry| {
@@ -93,10 +94,10 @@ impl MemoryStorage {
         self.offset + (held - fitting.count()) as u64
     }
 
-    /// Drops the entries up to and with `index`, which must have been applied.
+    /// Drops the entries up to and including `index`, which must have been applied.
     ///
     /// # Errors
-    /// `Compacted` if that is done already, `Unavailable` if the log does not reach `index`.
+    /// `Compacted` if they are already dropped, `Unavailable` if `index` is beyond the last entry.
     pub fn compact(&mut self, index: u64) -> Result<(), StorageError> {
         if index <= self.offset {
             return Err(StorageError::Compacted);
@@ -108,7 +109,7 @@ impl MemoryStorage {
         Ok(())
     }
 
-    /// Appends entries; those that the log holds at the same or later positions give way.
+    /// Appends entries, after truncating stored entries at the same or later indexes.
     ///
     /// # Errors
     /// `Unavailable` if there would be a gap.
@@ -119,18 +120,18 @@ impl MemoryStorage {
         if first > self.last() + 1 {
             return Err(StorageError::Unavailable);
         }
-        // What lies before the compaction point is known and gone.
-        let gone = (self.offset + 1).saturating_sub(first).min(entries.len() as u64) as usize;
-        let Some(start) = entries[gone..].first().map(Entry::index) else {
+        // Skip entries that are already compacted.
+        let compacted = (self.offset + 1).saturating_sub(first).min(entries.len() as u64) as usize;
+        let Some(start) = entries[compacted..].first().map(Entry::index) else {
             return Ok(());
         };
         self.entries.truncate((start - self.offset - 1) as usize);
-        self.entries.extend(entries[gone..].iter().cloned());
+        self.entries.extend(entries[compacted..].iter().cloned());
         Ok(())
     }
 }
 
-fn position(snapshot: &Snapshot) -> (u64, u64) {
+fn index_and_term(snapshot: &Snapshot) -> (u64, u64) {
     snapshot
         .metadata
         .as_ref()

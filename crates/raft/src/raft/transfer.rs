@@ -1,4 +1,4 @@
-//! Handing leadership over (thesis 3.10).
+//! Leadership transfer (Raft thesis, section 3.10).
 
 use api::pb::raftpb::MessageType;
 
@@ -9,8 +9,7 @@ use crate::logger::{debug, info};
 use crate::message::message;
 
 impl<S: Storage> Raft<S> {
-    /// The leader is asked to make way for `transferee`. Until that ends it takes no proposals, but never for longer
-    /// than an election timeout.
+    /// Starts a transfer to `transferee`. The leader drops proposals until it ends, for at most one election timeout.
     pub(super) fn handle_transfer_leader(&mut self, transferee: u64) {
         let Some(progress) = self.tracker.progress.get(&transferee) else {
             return;
@@ -20,9 +19,9 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let matched = progress.matched;
-        let before = self.lead_transferee;
-        if before != NONE {
-            if before == transferee {
+        let previous = self.lead_transferee;
+        if previous != NONE {
+            if previous == transferee {
                 info!(
                     self.logger,
                     "{:x} [term {}] transfer leadership to {transferee:x} is in progress, ignores request to same \
@@ -35,7 +34,7 @@ impl<S: Storage> Raft<S> {
             self.abort_leader_transfer();
             info!(
                 self.logger,
-                "{:x} [term {}] abort previous transferring leadership to {before:x}", self.id, self.term
+                "{:x} [term {}] abort previous transferring leadership to {previous:x}", self.id, self.term
             );
         }
         if transferee == self.id {

@@ -1,4 +1,4 @@
-//! Nodes, the wire between them, chance, and what must never be seen.
+//! The simulated cluster: its network, fault injection and invariant checks.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -23,31 +23,31 @@ pub struct Options {
     max_size_per_msg: u64,
     max_committed_size: u64,
     max_inflight_msgs: usize,
-    /// How many of 100 messages are lost, and repeated.
-    lost: u64,
-    repeated: u64,
+    /// The percentages of messages that are lost and duplicated.
+    loss_percent: u64,
+    duplicate_percent: u64,
 }
 
 impl Options {
     pub fn derive(seed: u64) -> Options {
-        let mut chance = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         Options {
             seed,
-            voters: [3, 3, 4, 5][chance.below(4) as usize],
-            pre_vote: chance.below(2) == 0,
-            check_quorum: chance.below(2) == 0,
-            step_down_on_removal: chance.below(2) == 0,
-            membership: chance.below(2) == 0,
-            max_size_per_msg: [0, 40, 1 << 20][chance.below(3) as usize],
-            max_committed_size: [1, 60, 1 << 20][chance.below(3) as usize],
-            max_inflight_msgs: [1, 3, 256][chance.below(3) as usize],
-            lost: [0, 5, 20][chance.below(3) as usize],
-            repeated: [0, 10][chance.below(2) as usize],
+            voters: [3, 3, 4, 5][rng.below(4) as usize],
+            pre_vote: rng.below(2) == 0,
+            check_quorum: rng.below(2) == 0,
+            step_down_on_removal: rng.below(2) == 0,
+            membership: rng.below(2) == 0,
+            max_size_per_msg: [0, 40, 1 << 20][rng.below(3) as usize],
+            max_committed_size: [1, 60, 1 << 20][rng.below(3) as usize],
+            max_inflight_msgs: [1, 3, 256][rng.below(3) as usize],
+            loss_percent: [0, 5, 20][rng.below(3) as usize],
+            duplicate_percent: [0, 10][rng.below(2) as usize],
         }
     }
 }
 
-/// What has happened, so that a quiet model is noticed.
+/// Event counts, to detect a simulation that exercises nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     leaders: u64,
@@ -79,21 +79,21 @@ impl AddAssign for Counts {
 
 pub struct World {
     options: Options,
-    chance: SplitMix,
+    rng: SplitMix,
     nodes: BTreeMap<u64, Node>,
-    wire: Vec<Message>,
-    /// Cut off from all others.
-    alone: Option<u64>,
+    network: Vec<Message>,
+    /// The node that is partitioned from all others.
+    isolated: Option<u64>,
     /// The leader of each term that had one.
     leaders: BTreeMap<u64, u64>,
-    /// What stands at each index, for all time, once anybody has applied it.
+    /// The entry that was first applied at each index, on any node.
     history: BTreeMap<u64, Entry>,
-    /// The least index that a read may be answered with, by its context.
+    /// The minimum valid read index of each request, by its context.
     reads: BTreeMap<u64, u64>,
     pub counts: Counts,
 }
 
-/// The nodes that there are; not all belong to the group at first.
+/// The number of nodes. Not all are initial members.
 const NODES: u64 = 6;
 
 impl World {
@@ -104,14 +104,14 @@ impl World {
             ..ConfState::default()
         };
         let nodes = (1..=NODES)
-            .map(|id| (id, Node::start(settings(&options, id), first_disk(&members, id))))
+            .map(|id| (id, Node::start(node_config(&options, id), initial_disk(&members, id))))
             .collect();
         World {
-            chance: SplitMix(options.seed ^ 0x5eed),
+            rng: SplitMix(options.seed ^ 0x5eed),
             options,
             nodes,
-            wire: Vec::new(),
-            alone: None,
+            network: Vec::new(),
+            isolated: None,
             leaders: BTreeMap::new(),
             history: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -123,62 +123,62 @@ impl World {
         self.nodes.get_mut(&id).expect("ids are 1 to NODES")
     }
 
-    /// One thing happens.
-    pub fn mishap(&mut self) {
-        let id = 1 + self.chance.below(NODES);
-        match self.chance.below(100) {
-            0..40 => self.deliver(),
+    /// Performs one random action or fault, and checks election safety.
+    pub fn random_step(&mut self) {
+        let id = 1 + self.rng.below(NODES);
+        match self.rng.below(100) {
+            0..40 => self.deliver_random(),
             40..80 => self.work(id),
             80..83 => self.node(id).raft.tick(),
             83..89 => self.propose(id),
             89..93 => self.read(id),
-            93 if self.chance.below(3) == 0 => {
+            93 if self.rng.below(3) == 0 => {
                 self.node(id).restart();
                 self.counts.restarts += 1;
             }
-            94 => self.alone = (self.alone.is_none()).then_some(id),
+            94 => self.isolated = (self.isolated.is_none()).then_some(id),
             95 => {
-                let keep = self.chance.below(4);
+                let keep = self.rng.below(4);
                 self.node(id).compact(keep);
             }
-            96 if self.options.membership => self.change(id),
+            96 if self.options.membership => self.propose_conf_change(id),
             97 => {
-                let to = 1 + self.chance.below(NODES);
+                let to = 1 + self.rng.below(NODES);
                 self.node(id).raft.transfer_leader(to);
             }
-            98 => self.report(id),
-            // An election timeout at once: else elections are rare among so many steps.
-            99 if self.chance.below(3) == 0 => (0..10).for_each(|_| self.node(id).raft.tick()),
+            98 => self.random_report(id),
+            // Jump by an election timeout, or elections would be rare.
+            99 if self.rng.below(3) == 0 => (0..10).for_each(|_| self.node(id).raft.tick()),
             _ => {}
         }
-        self.look(id);
+        self.check_election_safety(id);
     }
 
     fn propose(&mut self, id: u64) {
-        let payload = self.chance.below(1 << 40).to_be_bytes();
+        let payload = self.rng.below(1 << 40).to_be_bytes();
         // Without a leader it is dropped.
         let _ = self.node(id).raft.propose(Bytes::copy_from_slice(&payload));
     }
 
     fn read(&mut self, id: u64) {
         let context = self.reads.len() as u64;
-        // Whoever has applied anything has been told by somebody: a read that begins now must see it.
-        let least = self.history.keys().next_back().copied().unwrap_or(0);
-        self.reads.insert(context, least);
+        // An entry that any node has applied may have been acknowledged, so a new read must see it.
+        let min_index = self.history.keys().next_back().copied().unwrap_or(0);
+        self.reads.insert(context, min_index);
         self.node(id).raft.read_index(Bytes::copy_from_slice(&context.to_be_bytes()));
     }
 
-    fn change(&mut self, id: u64) {
+    fn propose_conf_change(&mut self, id: u64) {
         let kinds = [
             ConfChangeType::ConfChangeAddNode,
             ConfChangeType::ConfChangeAddLearnerNode,
             ConfChangeType::ConfChangeRemoveNode,
         ];
-        let kind = kinds[self.chance.below(3) as usize];
-        let target = 1 + self.chance.below(NODES);
+        let kind = kinds[self.rng.below(3) as usize];
+        let target = 1 + self.rng.below(NODES);
         let members = &self.nodes[&id].raft.status().config;
-        // An administrator leaves two voters at least (of two, a leader that is removed may be the only one to know
-        // of it), and makes no voter a learner.
+        // Keep at least two voters: with only two, a removed leader may be the only node that knows of its removal.
+        // Never demote a voter to a learner.
         if kind != ConfChangeType::ConfChangeAddNode && members.voters.contains(target) {
             let removal = kind == ConfChangeType::ConfChangeRemoveNode;
             if !removal || members.voters.ids().count() <= 2 {
@@ -193,90 +193,89 @@ impl World {
         let _ = self.node(id).raft.propose_conf_change(&change);
     }
 
-    /// The transport says something of a peer, true or not.
-    fn report(&mut self, id: u64) {
-        let peer = 1 + self.chance.below(NODES);
-        match self.chance.below(3) {
+    /// Makes a random transport report about a peer, which may be false.
+    fn random_report(&mut self, id: u64) {
+        let peer = 1 + self.rng.below(NODES);
+        match self.rng.below(3) {
             0 => self.node(id).raft.report_unreachable(peer),
             nth => self.node(id).raft.report_snapshot(peer, nth == 1),
         }
     }
 
-    /// Any message in flight arrives, or is lost, or arrives and stays in flight.
-    fn deliver(&mut self) {
-        if self.wire.is_empty() {
+    /// Delivers, drops or duplicates a random message in flight.
+    fn deliver_random(&mut self) {
+        if self.network.is_empty() {
             return;
         }
-        let at = self.chance.below(self.wire.len() as u64) as usize;
-        let message = if self.chance.below(100) < self.options.repeated {
-            self.wire[at].clone()
+        let at = self.rng.below(self.network.len() as u64) as usize;
+        let message = if self.rng.below(100) < self.options.duplicate_percent {
+            self.network[at].clone()
         } else {
-            self.wire.swap_remove(at)
+            self.network.swap_remove(at)
         };
-        let cut = self.alone.is_some_and(|alone| message.from() == alone || message.to() == alone);
-        if !cut && self.chance.below(100) >= self.options.lost {
-            self.arrive(message);
+        let is_partitioned = self
+            .isolated
+            .is_some_and(|isolated| message.from() == isolated || message.to() == isolated);
+        if !is_partitioned && self.rng.below(100) >= self.options.loss_percent {
+            self.deliver(message);
         } else {
-            self.sent(&message, false);
+            self.report_if_snapshot(&message, false);
         }
     }
 
-    /// The transport knows what became of a snapshot, and has to say so: its receiver gets nothing else until then.
-    fn sent(&mut self, message: &Message, ok: bool) {
+    /// Reports a snapshot's outcome, as the transport must: the leader pauses appends to its recipient until then.
+    fn report_if_snapshot(&mut self, message: &Message, ok: bool) {
         if message.r#type() == MessageType::MsgSnap {
             self.node(message.from()).raft.report_snapshot(message.to(), ok);
         }
     }
 
-    fn arrive(&mut self, message: Message) {
+    fn deliver(&mut self, message: Message) {
         let to = message.to();
-        // Refusals are part of the game: answers of nodes that were removed, proposals without a leader. But these
-        // disks forget nothing.
+        // Some errors are expected: responses from removed nodes, and proposals without a leader. A contradiction is
+        // not, because these disks lose nothing.
         if let Err(error) = self.node(to).raft.step(message.clone()) {
-            assert!(!error.is_contradiction(), "{to} refuses {message:?}: {error}");
+            assert!(!error.is_contradiction(), "{to} rejects {message:?}: {error}");
         }
-        self.look(to);
-        self.sent(&message, true);
+        self.check_election_safety(to);
+        self.report_if_snapshot(&message, true);
     }
 
     fn work(&mut self, id: u64) {
-        for work in [Node::take, Node::write, Node::apply] {
-            // Each part may fall behind the others.
-            if self.chance.below(3) != 0 {
+        for work in [Node::take_ready, Node::write, Node::apply] {
+            // Each stage may lag the others.
+            if self.rng.below(3) != 0 {
                 let outcome = work(self.node(id));
-                self.note(outcome);
+                self.record(outcome);
             }
         }
-        // A long queue of old messages would keep everything else from happening.
-        while self.wire.len() > 60 {
-            let at = self.chance.below(self.wire.len() as u64) as usize;
-            let message = self.wire.swap_remove(at);
-            self.sent(&message, false);
+        // Bound the backlog, or old messages would crowd out all other activity.
+        while self.network.len() > 60 {
+            let at = self.rng.below(self.network.len() as u64) as usize;
+            let message = self.network.swap_remove(at);
+            self.report_if_snapshot(&message, false);
         }
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn record(&mut self, outcome: Outcome) {
         self.counts.snapshots += u64::from(outcome.snapshot);
-        self.wire.extend(outcome.messages);
+        self.network.extend(outcome.messages);
         for entry in outcome.applied {
             self.counts.applied += 1;
             self.counts.changes += u64::from(entry.r#type.unwrap_or_default() != 0);
-            // State machine safety: nobody ever applies another entry at the same index.
+            // State Machine Safety: no node applies a different entry at the same index.
             let first = self.history.entry(entry.index()).or_insert_with(|| entry.clone());
             assert_eq!(*first, entry, "two entries were applied at index {}", entry.index());
         }
         for read in outcome.reads {
-            let context = u64::from_be_bytes(read.request_ctx[..].try_into().expect("ours has 8 bytes"));
-            assert!(
-                read.index >= self.reads[&context],
-                "read {context} would see less than what was there when it came"
-            );
+            let context = u64::from_be_bytes(read.request_ctx[..].try_into().expect("contexts have 8 bytes"));
+            assert!(read.index >= self.reads[&context], "read {context} is stale");
             self.counts.reads += 1;
         }
     }
 
-    /// Election safety: one leader a term.
-    fn look(&mut self, id: u64) {
+    /// Election Safety: at most one leader per term.
+    fn check_election_safety(&mut self, id: u64) {
         let status = self.nodes[&id].raft.basic_status();
         if status.soft_state.role == Role::Leader {
             let term = status.hard_state.term();
@@ -289,20 +288,20 @@ impl World {
         }
     }
 
-    /// The bad luck ends: a proposal must reach every member.
+    /// Stops injecting faults, and checks that every member applies a new proposal.
     pub fn recover(&mut self) {
-        const AT_LAST: &[u8] = b"at last";
-        self.alone = None;
+        const FINAL_PROPOSAL: &[u8] = b"at last";
+        self.isolated = None;
         for round in 0..1000 {
-            self.calm_round();
-            let Some((leader, members)) = self.settled_leader() else { continue };
-            let found = self.history.values().find(|entry| entry.data() == AT_LAST).map(Entry::index);
+            self.fault_free_round();
+            let Some((leader, members)) = self.latest_leader() else { continue };
+            let found = self.history.values().find(|entry| entry.data() == FINAL_PROPOSAL).map(Entry::index);
             match found {
                 Some(index) if members.iter().all(|id| self.nodes[id].applied() >= index) => return,
                 Some(_) => {}
-                // Now and then again: a change of leaders may lose it.
+                // Retry periodically, because a leader change can lose the proposal.
                 None if round % 10 == 0 => {
-                    let _ = self.node(leader).raft.propose(Bytes::from_static(AT_LAST));
+                    let _ = self.node(leader).raft.propose(Bytes::from_static(FINAL_PROPOSAL));
                 }
                 None => {}
             }
@@ -311,36 +310,37 @@ impl World {
             let status = node.raft.status();
             println!("{id}: applied {} {:?} {}", node.applied(), status.basic, status.config);
         }
-        panic!("nothing gets done though nothing is broken");
+        panic!("no progress after the faults stopped");
     }
 
-    /// Everybody ticks, works and is heard.
-    fn calm_round(&mut self) {
+    /// Ticks every node, then completes all work and delivers all messages.
+    fn fault_free_round(&mut self) {
         for id in 1..=NODES {
             self.node(id).raft.tick();
-            self.look(id);
-            // Who applies its own removal stops; a leader that did not would keep the others from electing another.
+            self.check_election_safety(id);
+            // A member stops when it applies its own removal. A removed leader that kept running would prevent an
+            // election.
             let status = self.nodes[&id].raft.status();
             let removed = !status.config.voters.contains(id) && status.basic.soft_state.role == Role::Leader;
             if removed {
                 self.node(id).restart();
             }
         }
-        while self.nodes.values().any(Node::has_work) || !self.wire.is_empty() {
+        while self.nodes.values().any(Node::has_work) || !self.network.is_empty() {
             for id in 1..=NODES {
-                for work in [Node::take, Node::write, Node::apply] {
+                for work in [Node::take_ready, Node::write, Node::apply] {
                     let outcome = work(self.node(id));
-                    self.note(outcome);
+                    self.record(outcome);
                 }
             }
-            for message in std::mem::take(&mut self.wire) {
-                self.arrive(message);
+            for message in std::mem::take(&mut self.network) {
+                self.deliver(message);
             }
         }
     }
 
     /// The leader of the latest term and its members.
-    fn settled_leader(&self) -> Option<(u64, Vec<u64>)> {
+    fn latest_leader(&self) -> Option<(u64, Vec<u64>)> {
         let leads = |node: &&Node| node.raft.basic_status().soft_state.role == Role::Leader;
         let leader = self
             .nodes
@@ -353,7 +353,7 @@ impl World {
     }
 }
 
-fn settings(options: &Options, id: u64) -> Config {
+fn node_config(options: &Options, id: u64) -> Config {
     Config {
         seed: options.seed,
         async_storage_writes: true,
@@ -368,8 +368,8 @@ fn settings(options: &Options, id: u64) -> Config {
     }
 }
 
-/// The first members begin with a snapshot at index 1; who joins later has nothing and can not do without it.
-fn first_disk(members: &ConfState, id: u64) -> Disk {
+/// Initial members start with a snapshot at index 1. Later members start empty, so they need a snapshot.
+fn initial_disk(members: &ConfState, id: u64) -> Disk {
     let mut log = MemoryStorage::new();
     if !members.voters.contains(&id) {
         return Disk {
@@ -386,7 +386,7 @@ fn first_disk(members: &ConfState, id: u64) -> Disk {
             term: Some(1),
         }),
     };
-    log.apply_snapshot(snapshot).expect("an empty log takes any");
+    log.apply_snapshot(snapshot).expect("the storage is empty");
     log.set_hard_state(api::pb::raftpb::HardState {
         term: Some(1),
         vote: Some(0),

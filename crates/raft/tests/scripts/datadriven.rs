@@ -1,22 +1,22 @@
-//! The form of the scripts: commands, `----`, and the text that they must print.
+//! Parses and runs scripts in Go's datadriven format: a directive, `----`, and the expected output.
 //!
-//! A directive is one line, `command key key=value key=(value, value)`, continued on the next one by a backslash; what
-//! stands between it and `----` is its input. The expected text ends at a blank line, or at a second pair of `----` if
-//! it began with one. `#` begins a comment line.
+//! A directive is one line, `command key key=value key=(value, value)`, which a trailing backslash continues. The lines
+//! between it and `----` are its input. The expected output ends at a blank line. If it begins with a second `----`, it
+//! ends at two such lines instead. `#` starts a comment line.
 
 use std::fmt::Write;
 use std::path::Path;
 use std::str::FromStr;
 
-/// One directive with what it must print.
+/// One directive and its expected output.
 pub struct Case {
-    /// The line of the directive in its file, from 1.
+    /// The directive's line number, starting at 1.
     pub line: usize,
     pub command: String,
     pub args: Vec<Arg>,
     pub input: String,
     pub expected: String,
-    /// The lines of the file, from 0, between which the expected text stands, separators included.
+    /// The zero-based lines of the expected output, including its separators.
     expected_lines: std::ops::Range<usize>,
 }
 
@@ -40,13 +40,13 @@ impl Arg {
     }
 }
 
-/// Reads a number or a word of a script, which is our own input: what is not one is the script's fault.
+/// Parses a script argument. Panics if it is invalid, because scripts are trusted test data.
 pub fn parse<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("can't read {text:?} in a script"))
 }
 
 impl Case {
-    /// The nth argument without a value.
+    /// Parses the key of the argument at position `nth`.
     pub fn key<T: FromStr>(&self, nth: usize) -> T {
         parse(
             &self
@@ -110,7 +110,7 @@ pub fn read(file: &Path) -> Vec<Case> {
     cases
 }
 
-/// Reads from the separator at `at` on, and leaves `at` behind the text.
+/// Reads the expected output that starts with the separator at `at`, and advances `at` past it.
 fn read_expected(lines: &[&str], at: &mut usize) -> String {
     *at += 1;
     let mut expected = String::new();
@@ -142,14 +142,14 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
             return (command.to_owned(), args);
         }
         let end = rest.find([' ', '=']).unwrap_or(rest.len());
-        let (key, behind) = rest.split_at(end);
+        let (key, after) = rest.split_at(end);
         let mut values = Vec::new();
-        rest = behind;
-        if let Some(value) = behind.strip_prefix('=') {
+        rest = after;
+        if let Some(value) = after.strip_prefix('=') {
             if let Some(list) = value.strip_prefix('(') {
-                let (list, behind) = list.split_once(')').unwrap_or_else(|| panic!("unclosed list in {text:?}"));
+                let (list, after) = list.split_once(')').unwrap_or_else(|| panic!("unclosed list in {text:?}"));
                 values.extend(list.split(',').map(|value| value.trim().to_owned()));
-                rest = behind;
+                rest = after;
             } else {
                 let end = value.find(' ').unwrap_or(value.len());
                 values.push(value[..end].to_owned());
@@ -163,34 +163,33 @@ fn parse_directive(text: &str) -> (String, Vec<Arg>) {
     }
 }
 
-/// Runs a script from its beginning; `handle` prints what a case prints. Gives back one text for every case that
-/// printed something else.
+/// Runs a script. `handle` returns each case's output. Returns a report for every case whose output differs.
 pub fn run(file: &Path, mut handle: impl FnMut(&Case) -> String) -> Vec<String> {
     let cases = read(file);
     assert!(!cases.is_empty(), "{} holds no case", file.display());
-    let mut faults = Vec::new();
-    let mut printed = Vec::new();
+    let mut mismatches = Vec::new();
+    let mut outputs = Vec::new();
     for case in &cases {
         let mut actual = handle(case);
         if !actual.is_empty() && !actual.ends_with('\n') {
             actual.push('\n');
         }
         if actual != case.expected {
-            faults.push(fault(file, case, &actual));
+            mismatches.push(describe_mismatch(file, case, &actual));
         }
-        printed.push(actual);
+        outputs.push(actual);
     }
-    if !faults.is_empty()
+    if !mismatches.is_empty()
         && std::env::var_os("RAFT_SCRIPTS_REWRITE").is_some()
         && file.starts_with(env!("CARGO_MANIFEST_DIR"))
     {
-        rewrite(file, &cases, &printed);
+        rewrite(file, &cases, &outputs);
     }
-    faults
+    mismatches
 }
 
-/// Both texts from the first line on that differs, with two lines before it.
-fn fault(file: &Path, case: &Case, actual: &str) -> String {
+/// Shows the expected and the actual output, from two lines before the first difference.
+fn describe_mismatch(file: &Path, case: &Case, actual: &str) -> String {
     let same = case
         .expected
         .lines()
@@ -217,24 +216,24 @@ fn fault(file: &Path, case: &Case, actual: &str) -> String {
     )
 }
 
-/// Puts what was printed in place of what was expected.
-fn rewrite(file: &Path, cases: &[Case], printed: &[String]) {
+/// Replaces the script's expected outputs with the actual ones.
+fn rewrite(file: &Path, cases: &[Case], outputs: &[String]) {
     let text = std::fs::read_to_string(file).expect("read before");
     let lines: Vec<&str> = text.lines().collect();
-    let mut fresh = String::new();
+    let mut rewritten = String::new();
     let mut at = 0;
-    for (case, actual) in cases.iter().zip(printed) {
+    for (case, actual) in cases.iter().zip(outputs) {
         for line in &lines[at..case.expected_lines.start] {
-            fresh += line;
-            fresh.push('\n');
+            rewritten += line;
+            rewritten.push('\n');
         }
         let fence = if actual.contains("\n\n") { "----\n" } else { "" };
-        let _ = write!(fresh, "----\n{fence}{actual}{fence}{fence}");
+        let _ = write!(rewritten, "----\n{fence}{actual}{fence}{fence}");
         at = case.expected_lines.end;
     }
     for line in &lines[at..] {
-        fresh += line;
-        fresh.push('\n');
+        rewritten += line;
+        rewritten.push('\n');
     }
-    std::fs::write(file, fresh).expect("a script of our own can be written");
+    std::fs::write(file, rewritten).expect("the script is writable");
 }

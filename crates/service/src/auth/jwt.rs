@@ -1,7 +1,7 @@
-//! JSON web tokens, as etcd signs and reads them.
+//! Signs and verifies JSON Web Tokens in etcd's format.
 //!
-//! On the cryptography that TLS has brought already: the method is fixed by the flags, so what is left of the format is
-//! three texts between dots. Never trusts a token's own word on how it is signed.
+//! It uses aws-lc-rs, which TLS needs anyway. `--auth-token` fixes the algorithm, so the rest of the format is three
+//! base64 parts separated by dots. A token's `alg` header must match that algorithm, and never selects it.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use aws_lc_rs::signature::{
 use aws_lc_rs::{error::Unspecified, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use member::auth::Asker;
+use member::auth::AuthInfo;
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 
 pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// How long a token is valid where the flag does not say.
+/// The lifetime of a token if `--auth-token` has no `ttl`.
 const DEFAULT_TIME_TO_LIVE: Duration = Duration::from_secs(300);
 
-/// Why the keys can't be used.
+/// Why the JWT options or keys cannot be used.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum KeyError {
     #[error("{INVALID_OPTIONS}")]
@@ -36,7 +36,7 @@ pub enum KeyError {
     Unusable(&'static str, &'static str),
 }
 
-/// A signature method under its name in tokens.
+/// A signing algorithm, with its name in the `alg` header.
 struct Method {
     name: &'static str,
     kind: Kind,
@@ -78,20 +78,20 @@ enum Signer {
 
 impl Signer {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Unspecified> {
-        let chance = SystemRandom::new();
+        let rng = SystemRandom::new();
         Ok(match self {
             Signer::Hmac(key) => hmac::sign(key, message).as_ref().to_vec(),
             Signer::Rsa(pair, encoding) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
-                pair.sign(*encoding, &chance, message, &mut signature)?;
+                pair.sign(*encoding, &rng, message, &mut signature)?;
                 signature
             }
-            Signer::Ecdsa(pair) => pair.sign(&chance, message)?.as_ref().to_vec(),
+            Signer::Ecdsa(pair) => pair.sign(&rng, message)?.as_ref().to_vec(),
             Signer::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
         })
     }
 
-    /// The other half of the key, as it stands in certificates.
+    /// The public key as a DER SubjectPublicKeyInfo; `None` for HMAC.
     fn public_key(&self) -> Option<Vec<u8>> {
         let der: Result<PublicKeyX509Der<'_>, _> = match self {
             Signer::Hmac(_) => return None,
@@ -103,12 +103,12 @@ impl Signer {
     }
 }
 
-/// Signs tokens, and reads them.
+/// The JWT provider: an algorithm, its keys and the token lifetime.
 pub struct Jwt {
     method: &'static Method,
-    /// `None`: there is only a public key.
+    /// `None` if only a public key is configured.
     signer: Option<Signer>,
-    /// `None` for secrets that both sides share.
+    /// `None` for HMAC, which uses a shared secret.
     public_key: Option<Vec<u8>>,
     time_to_live: Duration,
 }
@@ -120,7 +120,7 @@ struct Header {
     typ: serde_json::Value,
 }
 
-/// What etcd writes into a token, in the order of Go's maps.
+/// The claims that etcd writes. The fields are sorted by name, as in Go's JSON encoding of a map.
 #[derive(Serialize)]
 struct Claims<'c> {
     exp: u64,
@@ -128,9 +128,9 @@ struct Claims<'c> {
     username: &'c str,
 }
 
-/// What a token has to say; whoever else signs for this cluster may leave the times out.
+/// The claims that verification reads. An external issuer may omit `exp` and `nbf`.
 #[derive(Deserialize)]
-struct Said {
+struct ReceivedClaims {
     username: String,
     revision: f64,
     exp: Option<f64>,
@@ -141,7 +141,7 @@ impl Jwt {
     /// Reads the options `sign-method`, `priv-key`, `pub-key` (files) and `ttl`.
     ///
     /// # Errors
-    /// `KeyError`; what is behind it is logged.
+    /// An option or a key is invalid. For `KeyError::Options`, the cause is logged.
     pub fn new(options: &[(&str, &str)]) -> Result<Jwt, KeyError> {
         let option = |wanted: &str| options.iter().find(|(name, _)| *name == wanted).map_or("", |(_, value)| *value);
         let unknown: Vec<&str> = options
@@ -151,16 +151,18 @@ impl Jwt {
             .collect();
         let time_to_live = match option("ttl") {
             "" => DEFAULT_TIME_TO_LIVE,
-            text => compat::duration::GoDuration::parse(text).map_err(|error| problem(&error))?.to_std(),
+            text => compat::duration::GoDuration::parse(text)
+                .map_err(|error| invalid_options(&error))?
+                .to_std(),
         };
         let read = |name: &str| match option(name) {
             "" => Ok(Vec::new()),
-            file => std::fs::read(file).map_err(|error| problem(&format!("{file}: {error}"))),
+            file => std::fs::read(file).map_err(|error| invalid_options(&format!("{file}: {error}"))),
         };
         let (public, private) = (read("pub-key")?, read("priv-key")?);
         let name = option("sign-method");
         let method = METHODS.iter().find(|method| method.name == name);
-        let method = method.ok_or_else(|| problem(&"auth: invalid auth signature method"))?;
+        let method = method.ok_or_else(|| invalid_options(&"auth: invalid auth signature method"))?;
         if !unknown.is_empty() {
             log::warn("unknown JWT options", &[field("keys", unknown.join(","))]);
         }
@@ -179,21 +181,21 @@ impl Jwt {
         }
         let signer = (!private.is_empty()).then(|| signer(method, private)).transpose()?;
         let given = (!public.is_empty() && !is_secret).then(|| public_key(method, public)).transpose()?;
-        let own = signer.as_ref().and_then(Signer::public_key);
+        let derived = signer.as_ref().and_then(Signer::public_key);
         let jwt = Jwt {
             method,
             signer,
-            public_key: given.or(own),
+            public_key: given.or(derived),
             time_to_live,
         };
-        let fits = jwt.signer.as_ref().is_none_or(|signer| {
+        let keys_match = jwt.signer.as_ref().is_none_or(|signer| {
             let signature = signer.sign(b"probe");
-            signature.is_ok_and(|signature| jwt.is_signed(b"probe", &signature))
+            signature.is_ok_and(|signature| jwt.verify_signature(b"probe", &signature))
         });
-        if fits { Ok(jwt) } else { Err(KeyError::Mismatch) }
+        if keys_match { Ok(jwt) } else { Err(KeyError::Mismatch) }
     }
 
-    fn is_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+    fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         let verifier: &'static dyn VerificationAlgorithm = match (&self.method.kind, &self.signer) {
             (Kind::Hmac(_), Some(Signer::Hmac(key))) => return hmac::verify(key, message, signature).is_ok(),
             (Kind::Hmac(_), _) => return false,
@@ -204,11 +206,11 @@ impl Jwt {
         UnparsedPublicKey::new(verifier, key).verify(message, signature).is_ok()
     }
 
-    /// A token for a user, as of these permissions.
+    /// Issues a token for a user and an auth revision.
     ///
     /// # Errors
-    /// When there is only a public key.
-    pub fn sign(&self, asker: &Asker, unix_seconds: u64) -> Result<String, Status> {
+    /// Only a public key is configured, or signing fails.
+    pub fn sign(&self, auth_info: &AuthInfo, unix_seconds: u64) -> Result<String, Status> {
         let Some(signer) = &self.signer else {
             let text = "auth: token signing attempted with verify-only key";
             return Err(Status::new(Code::Unknown, text));
@@ -221,8 +223,8 @@ impl Jwt {
         };
         let claims = Claims {
             exp: unix_seconds + self.time_to_live.as_secs(),
-            revision: asker.revision,
-            username: &asker.username,
+            revision: auth_info.revision,
+            username: &auth_info.username,
         };
         let signed = format!("{}.{}", part(serde_json::to_vec(&header)), part(serde_json::to_vec(&claims)));
         let signature = signer
@@ -231,34 +233,35 @@ impl Jwt {
         Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Whom a token names, if it is signed with this cluster's key and its time has not passed.
-    pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<Asker> {
+    /// Returns the token's user and auth revision, if its signature is valid and `exp` and `nbf` allow its use now.
+    pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<AuthInfo> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
         let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
-        if header.alg != self.method.name || !self.is_signed(signed.as_bytes(), &decode(signature)?) {
+        if header.alg != self.method.name || !self.verify_signature(signed.as_bytes(), &decode(signature)?) {
             return None;
         }
-        let said: Said = serde_json::from_slice(&decode(claims)?).ok()?;
+        let received: ReceivedClaims = serde_json::from_slice(&decode(claims)?).ok()?;
         let now = unix_seconds as f64;
-        if said.exp.is_some_and(|end| now >= end) || said.nbf.is_some_and(|begin| now < begin) {
+        if received.exp.is_some_and(|end| now >= end) || received.nbf.is_some_and(|begin| now < begin) {
             return None;
         }
-        Some(Asker {
-            username: said.username,
-            revision: said.revision as u64,
+        Some(AuthInfo {
+            username: received.username,
+            revision: received.revision as u64,
         })
     }
 }
 
-/// etcd says no more than that the options are wrong; the log says why.
-fn problem(error: &dyn std::fmt::Display) -> KeyError {
+/// Logs the cause, because etcd's error says only that the options are invalid.
+fn invalid_options(error: &dyn std::fmt::Display) -> KeyError {
     log::error("problem loading JWT options", &[error_field(error)]);
     KeyError::Options
 }
 
-/// The first key in the file that fits the method. Labels don't count: each tool has its own.
+/// Loads the HMAC secret, or the first PEM block that is a private key for the method. PEM labels are ignored, because
+/// they differ between tools.
 fn signer(method: &Method, file: &[u8]) -> Result<Signer, KeyError> {
     let read = |der: &[u8]| match &method.kind {
         Kind::Hmac(_) => None,
@@ -278,7 +281,8 @@ fn signer(method: &Method, file: &[u8]) -> Result<Signer, KeyError> {
     }
 }
 
-/// The same of a public key in either of its forms, or of a certificate with the key in it.
+/// Loads the first PEM block that is a public key for the method (SubjectPublicKeyInfo or PKCS #1), or a certificate
+/// with such a key.
 fn public_key(method: &Method, file: &[u8]) -> Result<Vec<u8>, KeyError> {
     let verifier: &'static dyn VerificationAlgorithm = match method.kind {
         Kind::Rsa(_, verifier) | Kind::Ecdsa(_, verifier) => verifier,

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use world::DynDisk;
 
-/// WAL segments that are kept for an unavailable target, whatever `--max-wals` says: 4 GB.
+/// The maximum number of WAL segments (4 GB) that an unavailable target can hold back, regardless of `--max-wals`.
 const MAX_HELD: usize = 64;
-/// The backup leaves this fraction of the file system free.
-const FREE_SHARE: u64 = 4;
+/// The backup leaves a quarter of the file system free.
+const MIN_FREE_DIVISOR: u64 = 4;
 
 #[derive(Default)]
 pub struct WalHold {
@@ -17,7 +17,7 @@ pub struct WalHold {
 
 pub fn has_room(directory: &Path, bytes: u64) -> bool {
     let stat = rustix::fs::statvfs(directory);
-    stat.is_ok_and(|stat| stat.f_bavail >= stat.f_blocks / FREE_SHARE + bytes / stat.f_frsize.max(1))
+    stat.is_ok_and(|stat| stat.f_bavail >= stat.f_blocks / MIN_FREE_DIVISOR + bytes / stat.f_frsize.max(1))
 }
 
 impl WalHold {
@@ -25,7 +25,7 @@ impl WalHold {
         self.needed_index.store(needed_index, Ordering::Relaxed);
     }
 
-    /// How many WAL segments to keep.
+    /// The number of newest WAL segments that the backup needs; 0 if the disk is short of space.
     pub fn segments(&self, disk: &DynDisk, wal_dir: &Path) -> usize {
         let needed = self.needed_index.load(Ordering::Relaxed);
         let Ok(names) = wal::segments(disk, wal_dir) else { return 0 };

@@ -1,9 +1,9 @@
 //! Runs `backup::uploader` for `--backup-to`: one thread steps it, and one thread per lane waits for the target. No
 //! request waits for any of them.
 //!
-//! | module | its job |
+//! | Module | Responsibility |
 //! | --- | --- |
-//! | `driver` | steps the uploader and carries out its effects |
+//! | `driver` | steps the uploader and runs its effects |
 //! | `entries` | reads the WAL |
 //! | `snapshots` | pins, streams and spools a view of the database |
 //! | `hold` | keeps the WAL segments that are still needed |
@@ -31,19 +31,19 @@ use driver::{Driver, Input};
 pub use hold::WalHold;
 use snapshots::Pinned;
 
-/// Between two observations: the usual precision of `--to-time`.
+/// The time between observations, and so the usual precision of `--to-time`.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an observation waits for a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clean shutdown waits for the last entries to be uploaded.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A backup that is this many seconds behind is logged.
+/// A backup that lags by more than this is logged.
 const LATE_SECONDS: u64 = 60;
 
 #[derive(Clone)]
 pub struct Settings {
     pub target: Target,
-    /// Between two snapshots.
+    /// The time between snapshots.
     pub interval: Duration,
     pub keep: Duration,
     pub disk: DynDisk,
@@ -51,7 +51,7 @@ pub struct Settings {
     pub wal_dir: PathBuf,
 }
 
-/// What the handlers and the threads of the backup share.
+/// The state that the gRPC handlers share with the backup's threads.
 #[derive(Clone)]
 pub struct Handle {
     target: String,
@@ -77,11 +77,11 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
         field("keep", settings.keep),
     ];
     log::info("backing up continuously", &fields);
-    let named = settings
+    let history_warning = settings
         .target
         .history()
         .map(|name| format!("members choose their own history: /{name} is ignored"));
-    for warning in settings.target.warnings().iter().chain(&named) {
+    for warning in settings.target.warnings().iter().chain(&history_warning) {
         log::warn("part of --backup-to has no effect", &[field("problem", warning)]);
     }
     let ((inputs, received), (done, flushed)) = (channel(), channel());
@@ -170,7 +170,7 @@ impl BackupControl for Handle {
 /// Observes the member until it stops.
 async fn sample(node: Arc<Node>, handle: Handle) {
     loop {
-        let began = handle.started.elapsed();
+        let read_started = handle.started.elapsed();
         // The read continues after a timeout, so that a slow cluster still confirms.
         let mut confirmation =
             std::pin::pin!(async { node.progress().leader() != 0 && node.read_index().await.is_ok() });
@@ -180,7 +180,7 @@ async fn sample(node: Arc<Node>, handle: Handle) {
                 Err(_) => drop(handle.observe(&node, None)),
             }
         };
-        handle.observe(&node, is_confirmed.then_some(began));
+        handle.observe(&node, is_confirmed.then_some(read_started));
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
@@ -211,7 +211,7 @@ async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
             _ => {}
         }
         (previous, was_late) = (status, behind > LATE_SECONDS);
-        if handle.pinned.is_in_the_way(node.backend().size()) {
+        if handle.pinned.should_spool(node.backend().size()) {
             let (pinned, directory) = (handle.pinned.clone(), spool_dir.clone());
             tokio::task::spawn_blocking(move || pinned.spool(&directory));
         }

@@ -22,9 +22,9 @@ use super::kv::EXPORT_KEYS;
 use crate::node::Node;
 
 const SAMPLE_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
-/// A response of this size is a large read. So is one that visits more keys than Kubernetes' largest page.
+/// A response of this size counts as a large read, as does a read that visits more than [`EXPORT_KEYS`] keys.
 const LARGE_READ_BYTES: u64 = 16 << 20;
-/// A smaller response holds fewer keys than that, and a faster read has visited fewer.
+/// A read below both this size and this duration cannot be large, so its keys are not counted.
 const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
 
 pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
@@ -35,15 +35,15 @@ pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {
     let request: SpaceRequest = decode(message)?;
     let mut space = node.store().space(&request.prefix, key_name);
     let table = node.prefix_quotas().table();
-    let mut inner = HashMap::new();
+    let mut nested_shares = HashMap::new();
     for quota in table.quotas() {
-        let share = inner.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
+        let share = nested_shares.entry(row_under(quota.prefix, &request.prefix)).or_insert(0.0);
         *share = quota.share().max(*share);
     }
     for row in &mut space.rows {
         let prefix = parse_escaped(&row.name);
         let shares = table.covering(&prefix).map(|quota| quota.share());
-        let fullest = shares.chain(inner.get(&*prefix).copied()).reduce(f64::max);
+        let fullest = shares.chain(nested_shares.get(&*prefix).copied()).reduce(f64::max);
         row.quota_permille = fullest.map(|share| (share * 1000.0).round() as u64);
     }
     Ok(Encoded::message(&space))
@@ -81,17 +81,17 @@ pub async fn traffic(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status>
             "too many traffic samples are running; stop another etcdctl top",
         )
     };
-    let (sample, begun) = (
+    let (sample, started) = (
         node.recorder().traffic.sample(by, &request.prefix).ok_or_else(busy)?,
         Instant::now(),
     );
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(request.duration_ms)) => {}
-        () = node.leaves() => return Err(Error::Stopped.into()),
+        () = node.wait_leaving() => return Err(Error::Stopped.into()),
     }
     node.count_watch_lag();
     Ok(Encoded::message(&TrafficResponse {
-        duration_ms: begun.elapsed().as_millis() as u64,
+        duration_ms: started.elapsed().as_millis() as u64,
         ..sample.finish()
     }))
 }

@@ -1,6 +1,7 @@
-//! Queues of keys below a name, as etcd's client library builds them: each session puts one key there, and whose key is
-//! the oldest has its turn. Locks and elections are such queues, and who queues up here meets those who do it with a
-//! client library.
+//! The queue behind locks and elections, in the key layout of clientv3's `concurrency` package.
+//!
+//! Each session puts one key under `NAME/`, and the key with the lowest create revision is the holder. Clients of these
+//! services and of that package therefore wait in the same queue.
 
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -13,42 +14,42 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::Method;
-use super::inner::{Inner, Seen};
+use super::internal_client::{InternalClient, WatchUpdate};
 
-/// Seconds that the lease of a client lives that brought none. Nobody renews it: the client does not ask for it by
-/// name.
-const TTL: i64 = 60;
+/// The TTL in seconds of the lease for a request that has none. Nothing renews that lease, because the client did not
+/// choose it.
+const DEFAULT_TTL: i64 = 60;
 
-/// A lease, and who uses it.
+/// A lease, and the client that uses it.
 #[derive(Clone)]
 pub(super) struct Session {
-    pub inner: Inner,
+    pub client: InternalClient,
     pub lease: i64,
 }
 
 /// A session's key in a queue.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     pub key: Bytes,
-    /// The revision that made it: its place in the queue.
-    pub created: i64,
-    /// As of when it was looked for.
+    /// Determines the key's position in the queue.
+    pub create_revision: i64,
+    /// The header of the transaction that created or found the key.
     pub header: Option<pb::ResponseHeader>,
-    /// Nobody older was there then.
-    pub first: bool,
-    /// What stood there already.
-    before: Option<KeyValue>,
+    /// No older key existed in that transaction.
+    pub is_first: bool,
+    /// The key as it was, if the session was already queued.
+    existing: Option<KeyValue>,
 }
 
-/// The keys below a name: `NAME/` and everything that begins with it.
-pub(super) fn below(name: &[u8]) -> (Bytes, Bytes) {
-    // The byte behind the slash ends the range.
+/// The range of all keys with the prefix `NAME/`.
+pub(super) fn prefix_range(name: &[u8]) -> (Bytes, Bytes) {
+    // `0` is the byte after `/`.
     ([name, b"/"].concat().into(), [name, b"0"].concat().into())
 }
 
-/// Asks for the oldest key below a name.
-pub(super) fn oldest_below(name: &[u8]) -> pb::RangeRequest {
-    let (key, range_end) = below(name);
+/// A request for the key under `name` with the lowest create revision.
+pub(super) fn oldest_key_request(name: &[u8]) -> pb::RangeRequest {
+    let (key, range_end) = prefix_range(name);
     pb::RangeRequest {
         key,
         range_end,
@@ -63,7 +64,7 @@ fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// A transaction for a key that was made by this revision; 0 for one that is not there.
+/// A transaction that compares the key's create revision with `revision`. 0 matches a key that does not exist.
 fn if_created(key: &Bytes, revision: i64, success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: CompareResult::Equal as i32,
@@ -79,52 +80,52 @@ fn if_created(key: &Bytes, revision: i64, success: Vec<Op>, failure: Vec<Op>) ->
     }
 }
 
-fn ranged(answer: &pb::TxnResponse, number: usize) -> Option<&KeyValue> {
-    match answer.responses.get(number)?.response.as_ref()? {
+fn first_kv_of_op(response: &pb::TxnResponse, index: usize) -> Option<&KeyValue> {
+    match response.responses.get(index)?.response.as_ref()? {
         Done::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
 }
 
 impl Session {
-    /// A session on this lease, or on a new one for 0.
-    pub async fn open(mut inner: Inner, lease: i64) -> Result<Session, Status> {
+    /// Opens a session on `lease`, or on a new lease if that is 0.
+    pub async fn open(mut client: InternalClient, lease: i64) -> Result<Session, Status> {
         // A session removes its key after the call's deadline, when admission would drop the write.
-        if let crate::auth::Caller::Grpc(context) = &mut inner.caller {
+        if let crate::auth::Caller::Grpc(context) = &mut client.caller {
             context.deadline = None;
         }
         if lease != 0 {
-            return Ok(Session { inner, lease });
+            return Ok(Session { client, lease });
         }
-        let request = pb::LeaseGrantRequest { ttl: TTL, id: 0 };
-        let granted: pb::LeaseGrantResponse = inner.call(Method::LeaseGrant, &request).await?;
-        Ok(Session { inner, lease: granted.id })
+        let request = pb::LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 };
+        let granted: pb::LeaseGrantResponse = client.call(Method::LeaseGrant, &request).await?;
+        Ok(Session { client, lease: granted.id })
     }
 
-    /// Writes to a key that was made by this revision.
+    /// Updates the key's value, if the key still has this create revision.
     pub async fn proclaim(
         &self,
         key: &Bytes,
-        created: i64,
+        create_revision: i64,
         value: Bytes,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        let request = if_created(key, created, vec![self.put(key, value)], Vec::new());
-        let answer: pb::TxnResponse = self.inner.call(Method::Txn, &request).await?;
-        if answer.succeeded {
-            Ok(answer.header)
+        let request = if_created(key, create_revision, vec![self.put(key, value)], Vec::new());
+        let response: pb::TxnResponse = self.client.call(Method::Txn, &request).await?;
+        if response.succeeded {
+            Ok(response.header)
         } else {
             Err(Status::new(Code::Unknown, "election: not leader"))
         }
     }
 
-    /// Takes a key out of its queue, if it is still the one that was made by this revision.
-    pub async fn leave(&self, key: &Bytes, created: i64) -> Result<pb::TxnResponse, Status> {
+    /// Deletes the key, if it still has this create revision.
+    pub async fn release(&self, key: &Bytes, create_revision: i64) -> Result<pb::TxnResponse, Status> {
         let delete = pb::DeleteRangeRequest {
             key: key.clone(),
             ..Default::default()
         };
-        let request = if_created(key, created, vec![Op::RequestDeleteRange(delete)], Vec::new());
-        self.inner.call(Method::Txn, &request).await
+        let request = if_created(key, create_revision, vec![Op::RequestDeleteRange(delete)], Vec::new());
+        self.client.call(Method::Txn, &request).await
     }
 
     fn put(&self, key: &Bytes, value: Bytes) -> Op {
@@ -136,97 +137,99 @@ impl Session {
         })
     }
 
-    /// Puts the session's key below a name; one that is there gets this value.
-    async fn queue_up(&self, name: &[u8], value: Bytes) -> Result<Place, Status> {
+    /// Creates the session's key under `name`. An existing key keeps its position, and gets the new value.
+    async fn enqueue(&self, name: &[u8], value: Bytes) -> Result<QueueEntry, Status> {
         let key: Bytes = [name, format!("/{:x}", self.lease).as_bytes()].concat().into();
         let get = pb::RangeRequest {
             key: key.clone(),
             ..Default::default()
         };
-        let oldest = || Op::RequestRange(oldest_below(name));
+        let oldest = || Op::RequestRange(oldest_key_request(name));
         let request = if_created(
             &key,
             0,
             vec![self.put(&key, value.clone()), oldest()],
             vec![Op::RequestRange(get), oldest()],
         );
-        let answer: pb::TxnResponse = self.inner.call(Method::Txn, &request).await?;
-        let before = ranged(&answer, 0).cloned();
-        if let Some(before) = before.as_ref().filter(|before| before.value != value) {
-            self.proclaim(&key, before.create_revision, value).await?;
+        let response: pb::TxnResponse = self.client.call(Method::Txn, &request).await?;
+        let existing = first_kv_of_op(&response, 0).cloned();
+        if let Some(existing) = existing.as_ref().filter(|existing| existing.value != value) {
+            self.proclaim(&key, existing.create_revision, value).await?;
         }
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let created = before.as_ref().map_or(revision, |kv| kv.create_revision);
-        Ok(Place {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let create_revision = existing.as_ref().map_or(revision, |kv| kv.create_revision);
+        Ok(QueueEntry {
             key,
-            created,
-            before,
-            first: ranged(&answer, 1).is_none_or(|oldest| oldest.create_revision == created),
-            header: answer.header,
+            create_revision,
+            existing,
+            is_first: first_kv_of_op(&response, 1).is_none_or(|oldest| oldest.create_revision == create_revision),
+            header: response.header,
         })
     }
 
-    /// Queues up below a name and waits until nobody older is there. The key does not stay when the client goes before
-    /// it has its turn, or has it and never hears of it: it would stand in everybody's way until its lease ends.
-    pub async fn take_turn(self, name: Bytes, value: Bytes) -> Result<Place, Status> {
-        let (mut client, answer) = oneshot::channel();
+    /// Joins the queue and waits until no older key remains.
+    ///
+    /// A separate task deletes the key if the client cancels while waiting, or before it gets the result. Otherwise the
+    /// key would block the queue until its lease expires.
+    pub async fn acquire(self, name: Bytes, value: Bytes) -> Result<QueueEntry, Status> {
+        let (mut sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            let place = match self.queue_up(&name, value).await {
-                Ok(place) => place,
-                Err(status) => return drop(client.send(Err(status))),
+            let entry = match self.enqueue(&name, value).await {
+                Ok(entry) => entry,
+                Err(status) => return drop(sender.send(Err(status))),
             };
-            // Whoever had the turn already keeps it, whatever becomes of this call.
-            let had_it = place.first && place.before.is_some();
-            let (key, created) = (place.key.clone(), place.created);
+            // A session that was already the holder stays so, even if this result is not delivered.
+            let was_holder = entry.is_first && entry.existing.is_some();
+            let (key, create_revision) = (entry.key.clone(), entry.create_revision);
             let waited = tokio::select! {
-                waited = self.wait_for_older(&name, &place) => waited,
-                () = client.closed() => Err(Status::new(Code::Canceled, "context canceled")),
+                waited = self.wait_for_older(&name, &entry) => waited,
+                () = sender.closed() => Err(Status::new(Code::Canceled, "context canceled")),
             };
-            let heard = match waited {
-                Ok(()) => client.send(Ok(place)).is_ok(),
+            let delivered = match waited {
+                Ok(()) => sender.send(Ok(entry)).is_ok(),
                 Err(status) => {
-                    let _ = self.leave(&key, created).await;
-                    return drop(client.send(Err(status)));
+                    let _ = self.release(&key, create_revision).await;
+                    return drop(sender.send(Err(status)));
                 }
             };
-            if !heard && !had_it {
-                let _ = self.leave(&key, created).await;
+            if !delivered && !was_holder {
+                let _ = self.release(&key, create_revision).await;
             }
         });
-        answer.await.map_err(|_| Status::from(api::Error::Stopped))?
+        receiver.await.map_err(|_| Status::from(api::Error::Stopped))?
     }
 
-    async fn wait_for_older(&self, name: &[u8], place: &Place) -> Result<(), Status> {
-        if place.first {
+    async fn wait_for_older(&self, name: &[u8], entry: &QueueEntry) -> Result<(), Status> {
+        if entry.is_first {
             return Ok(());
         }
         let older = pb::RangeRequest {
             sort_order: SortOrder::Descend as i32,
-            max_create_revision: place.created - 1,
-            ..oldest_below(name)
+            max_create_revision: entry.create_revision - 1,
+            ..oldest_key_request(name)
         };
         loop {
-            // The next older one only: if all watched the same key, all would wake for each turn.
-            let found: pb::RangeResponse = self.inner.call(Method::Range, &older).await?;
+            // Watches only the predecessor. If all waiters watched the holder, each release would wake them all.
+            let found: pb::RangeResponse = self.client.call(Method::Range, &older).await?;
             let Some(next) = found.kvs.first() else {
                 return Ok(());
             };
             let revision = found.header.as_ref().map_or(0, |header| header.revision);
-            self.inner.until_deleted(&next.key, revision + 1).await?;
+            self.client.wait_for_delete(&next.key, revision + 1).await?;
         }
     }
 }
 
-impl Inner {
-    /// Waits until a key is deleted, at this revision or later; or until that can't be told any more.
-    async fn until_deleted(&self, key: &Bytes, revision: i64) -> Result<(), Status> {
-        let mut watching = self.watch(pb::WatchCreateRequest {
+impl InternalClient {
+    /// Waits until the key is deleted at `revision` or later. It also returns if that revision is compacted.
+    async fn wait_for_delete(&self, key: &Bytes, revision: i64) -> Result<(), Status> {
+        let mut watch = self.watch(pb::WatchCreateRequest {
             key: key.clone(),
             start_revision: revision,
             ..Default::default()
         });
-        while let Seen::Events(answer) = watching.next().await? {
-            if answer.events.iter().any(|event| event.r#type == EventType::Delete as i32) {
+        while let WatchUpdate::Events(response) = watch.next().await? {
+            if response.events.iter().any(|event| event.r#type == EventType::Delete as i32) {
                 break;
             }
         }

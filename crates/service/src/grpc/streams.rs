@@ -1,4 +1,4 @@
-//! The two ends of a streaming call, whichever door it came through.
+//! The two directions of a streaming call, over either gRPC or the JSON gateway.
 
 use std::sync::Arc;
 
@@ -7,85 +7,85 @@ use bytes::Bytes;
 use http2::{Encoded, MessageReceiver, MessageSender};
 use tokio::sync::mpsc;
 
+use super::call_metrics::CallMetrics;
 use super::status::from_transport;
-use super::tally::Tally;
 
 /// Messages from the client.
 pub enum Requests {
     Http2(MessageReceiver),
-    /// Or from within, which nobody counts.
-    Gateway(mpsc::Receiver<Bytes>, Option<Arc<Tally>>),
+    /// Also used by the internal client, whose calls have no metrics.
+    Gateway(mpsc::Receiver<Bytes>, Option<Arc<CallMetrics>>),
 }
 
-/// Messages to the client; sending waits while the client is slow. What is large is made only once there is room for
-/// it.
-pub enum Answers {
+/// Messages to the client. Sending waits while the client is slow, so handlers await [`Responses::ready`] before they
+/// build a large message.
+pub enum Responses {
     Http2(MessageSender),
-    Gateway(mpsc::Sender<Bytes>, Option<Arc<Tally>>),
+    Gateway(mpsc::Sender<Bytes>, Option<Arc<CallMetrics>>),
 }
 
 impl Requests {
-    /// The next message; `None` when the client has sent its last.
+    /// The next message; `None` once the client has closed its side.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match self {
             Requests::Http2(receiver) => receiver.message().await.map_err(from_transport),
-            Requests::Gateway(receiver, tally) => {
+            Requests::Gateway(receiver, metrics) => {
                 let message = receiver.recv().await;
-                if let (Some(message), Some(tally)) = (&message, tally) {
-                    tally.received(message.len());
+                if let (Some(message), Some(metrics)) = (&message, metrics) {
+                    metrics.received(message.len());
                 }
                 Ok(message)
             }
         }
     }
 
-    /// The one message of a call that takes one.
-    pub async fn only(&mut self) -> Result<Bytes, Status> {
+    /// The request of a server-streaming call.
+    pub async fn single(&mut self) -> Result<Bytes, Status> {
         self.next()
             .await?
             .ok_or_else(|| Status::new(Code::Internal, "the request has no message"))
     }
 }
 
-impl Answers {
+impl Responses {
     pub async fn send(&self, message: Encoded) -> Result<(), Status> {
         match self {
-            Answers::Http2(sender) => sender.send(message).await.map_err(|_| gone()),
-            Answers::Gateway(sender, tally) => {
+            Responses::Http2(sender) => sender.send(message).await.map_err(|_| client_cancelled()),
+            Responses::Gateway(sender, metrics) => {
                 let message = message.into_bytes();
-                if let Some(tally) = tally {
-                    tally.sent(message.len());
+                if let Some(metrics) = metrics {
+                    metrics.sent(message.len());
                 }
-                sender.send(message).await.map_err(|_| gone())
+                sender.send(message).await.map_err(|_| client_cancelled())
             }
         }
     }
 
-    /// Whether the client takes another message now.
+    /// Whether a message can be sent without waiting.
     pub fn is_ready(&self) -> bool {
         match self {
-            Answers::Http2(sender) => sender.is_ready(),
-            Answers::Gateway(sender, _) => sender.capacity() > 0 && !sender.is_closed(),
+            Responses::Http2(sender) => sender.is_ready(),
+            Responses::Gateway(sender, _) => sender.capacity() > 0 && !sender.is_closed(),
         }
     }
 
-    /// Ends when the client takes another message.
+    /// Waits until a message can be sent.
     pub async fn ready(&self) -> Result<(), Status> {
         match self {
-            Answers::Http2(sender) => sender.ready().await.map_err(|_| gone()),
-            Answers::Gateway(sender, _) => sender.reserve().await.map(drop).map_err(|_| gone()),
+            Responses::Http2(sender) => sender.ready().await.map_err(|_| client_cancelled()),
+            Responses::Gateway(sender, _) => sender.reserve().await.map(drop).map_err(|_| client_cancelled()),
         }
     }
 
-    /// Ends when the client is gone.
+    /// Completes when the client has cancelled or disconnected.
     pub async fn closed(&self) {
         match self {
-            Answers::Http2(sender) => sender.closed().await,
-            Answers::Gateway(sender, _) => sender.closed().await,
+            Responses::Http2(sender) => sender.closed().await,
+            Responses::Gateway(sender, _) => sender.closed().await,
         }
     }
 }
 
-fn gone() -> Status {
+fn client_cancelled() -> Status {
     Status::new(Code::Canceled, "context canceled")
 }

@@ -1,7 +1,7 @@
 //! Connects calls to the audit log.
 //!
-//! A call that proposes an entry is recorded by the applier, and any other call when it ends. The call learns which
-//! applies through a task-local, because its entry is proposed several layers below its handler.
+//! The applier records a call that proposes an entry. Any other call is recorded when it ends. A task-local tells the
+//! call which case applies, because its entry is proposed several layers below its handler.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ tokio::task_local! {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Begun,
-    /// Its keys select it at this level.
+    Started,
+    /// The key filters select the call at this level.
     Selected(Level),
     /// Only a denial is recorded.
     Skipped,
@@ -43,7 +43,7 @@ pub(crate) struct AuditedCall {
 impl Drop for AuditedCall {
     fn drop(&mut self) {
         if self.stage.get() != Stage::Ended {
-            self.end(Some(&crate::auth::given_up(self.caller.deadline())), None);
+            self.end(Some(&crate::auth::cancellation_status(self.caller.deadline())), None);
         }
     }
 }
@@ -56,11 +56,11 @@ impl AuditedCall {
             entry,
             caller: caller.credentials(),
             message: message.clone(),
-            stage: Cell::new(Stage::Begun),
+            stage: Cell::new(Stage::Started),
         })
     }
 
-    /// Makes a call the current one of its handler.
+    /// Makes `call` the current call while `handler` runs.
     pub fn scope<F: Future>(call: Option<AuditedCall>, handler: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(call, handler)
     }
@@ -96,7 +96,7 @@ impl AuditedCall {
             return;
         };
         let level = match self.stage.get() {
-            Stage::Begun => Level::of(method, &self.message),
+            Stage::Started => Level::of(method, &self.message),
             Stage::Selected(level) => Some(level),
             Stage::Skipped | Stage::Submitted(_) | Stage::Ended => return,
         };
@@ -172,7 +172,7 @@ impl Node {
     }
 
     fn is_unknown_user(&self, user: &str) -> bool {
-        !user.is_empty() && self.auth().check_root(&self.auth().asker(user.to_owned())) == Err(Error::UserNotFound)
+        !user.is_empty() && self.auth().check_root(&self.auth().auth_info(user.to_owned())) == Err(Error::UserNotFound)
     }
 
     /// `None` if the filters exclude the request's keys.

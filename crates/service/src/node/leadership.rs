@@ -1,7 +1,6 @@
-//! Whether there is a leader, since when, what its loss means to those who want to be served by a member that has one,
-//! and how leadership is handed over.
+//! Notifies handlers of leader changes and of a lasting loss of the leader, and transfers leadership.
 //!
-//! Told by the thread of the replicator; asked by handlers. Never decides who leads.
+//! The replicator reports the changes. Only Raft decides which member leads.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,16 +15,16 @@ use tokio::sync::{Notify, watch};
 use super::Node;
 use crate::queues::RaftCommand;
 
-/// Streams are cut only when there has been no leader for so many elections: to open them again costs more than to
-/// refuse a request.
-const PATIENCE_ELECTIONS: u32 = 3;
+/// Streams that require a leader are cancelled only after this many election timeouts without one, because reopening a
+/// stream costs more than retrying a request.
+const MAX_NO_LEADER_CHECKS: u32 = 3;
 
-/// What this member knows of its leader, beyond who it is.
+/// Notifications about leadership. The leader's ID is in `Progress`.
 pub struct Leadership {
-    /// Leads somebody, or has nobody for a long time?
+    /// True after [`MAX_NO_LEADER_CHECKS`] consecutive checks without a leader.
     lost: watch::Sender<bool>,
-    /// This member has begun to lead.
-    begun: Notify,
+    /// This member has become the leader.
+    elected: Notify,
     changed: Notify,
 }
 
@@ -33,53 +32,54 @@ impl Default for Leadership {
     fn default() -> Leadership {
         Leadership {
             lost: watch::Sender::new(false),
-            begun: Notify::new(),
+            elected: Notify::new(),
             changed: Notify::new(),
         }
     }
 }
 
 impl Leadership {
-    /// Another leader is known, or none.
-    pub fn changed(&self) {
+    /// Reports that the leader has changed or was lost.
+    pub fn notify_changed(&self) {
         self.changed.notify_waiters();
     }
 
-    /// This member leads, and knows what is committed.
-    pub fn begun(&self) {
-        self.begun.notify_one();
+    /// Reports that this member is the leader, and knows the commit index.
+    pub fn notify_elected(&self) {
+        self.elected.notify_one();
     }
 
-    /// Ends when this member has begun to lead, once for each time.
-    pub async fn wait_begun(&self) {
-        self.begun.notified().await;
+    /// Completes when this member has become the leader. Each notification wakes one waiter, and is kept if there is
+    /// none.
+    pub async fn wait_elected(&self) {
+        self.elected.notified().await;
     }
 
-    /// Ends when there has been no leader for a long time.
-    pub async fn lost(&self) {
+    /// Completes when there has been no leader for several election timeouts.
+    pub async fn wait_lost(&self) {
         let mut lost = self.lost.subscribe();
-        // The sender lives in this very structure.
+        // Cannot fail: `self` owns the sender.
         let _ = lost.wait_for(|lost| *lost).await;
     }
 }
 
-/// Looks once an election whether there is a leader.
-pub async fn watch_for_loss(node: Arc<Node>, election: Duration) {
-    let mut without = 0;
-    let mut looks = tokio::time::interval(election);
+/// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
+pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
+    let mut leaderless_checks = 0;
+    let mut ticks = tokio::time::interval(election_timeout);
     loop {
-        looks.tick().await;
-        without = if node.progress().leader() == 0 { without + 1 } else { 0 };
-        let lost = without >= PATIENCE_ELECTIONS;
+        ticks.tick().await;
+        leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
+        let lost = leaderless_checks >= MAX_NO_LEADER_CHECKS;
         node.leadership.lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
     }
 }
 
 impl Node {
-    /// Hands leadership over, and waits until this member knows the new leader.
+    /// Transfers leadership to `target`, and waits until this member sees it as the leader.
     ///
     /// # Errors
-    /// When the target can't lead, or does not do so in time.
+    /// This member is not the leader, `target` is not a voter, or the transfer times out.
     pub async fn move_leader(&self, target: MemberId) -> Result<(), Status> {
         if self.progress().leader() != self.member_id().0 {
             return Err(Error::NotLeader.into());
@@ -96,9 +96,9 @@ impl Node {
         ))
     }
 
-    /// Asks consensus to make this member the leader; whether it is in time.
-    async fn transfer(&self, target: MemberId, limit: Duration) -> bool {
-        let (begun, old) = (Instant::now(), MemberId(self.progress().leader()));
+    /// Asks Raft to make `target` the leader. Returns whether that happened within `timeout`.
+    async fn transfer(&self, target: MemberId, timeout: Duration) -> bool {
+        let (started, old) = (Instant::now(), MemberId(self.progress().leader()));
         let fields = [
             field("local-member-id", self.member_id().to_string()),
             field("current-leader-member-id", old.to_string()),
@@ -107,7 +107,7 @@ impl Node {
         log::info("leadership transfer starting", &fields);
         self.raft.execute(RaftCommand::Input(Input::TransferLeader(target)));
         while self.progress().leader() != target.0 {
-            if begun.elapsed() > limit {
+            if started.elapsed() > timeout {
                 return false;
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -118,26 +118,26 @@ impl Node {
                 field("local-member-id", self.member_id().to_string()),
                 field("old-leader-member-id", old.to_string()),
                 field("new-leader-member-id", target.to_string()),
-                field("took", begun.elapsed()),
+                field("took", started.elapsed()),
             ],
         );
         true
     }
 
-    /// Before a member is removed: another one leads. Else all that its leader has not finished by then is lost, and
-    /// nothing is written until the others have elected a new one.
+    /// Moves leadership away from a member that is about to be removed. Otherwise its uncommitted proposals would be
+    /// lost, and writes would stop until the next election.
     pub async fn take_leadership_from(&self, leaving: MemberId) {
         if leaving == self.member_id() {
-            self.hand_leadership_over().await;
+            self.transfer_leadership().await;
         } else if self.progress().leader() == leaving.0 {
-            // It asks as any other member may. If that is too late, the election comes.
+            // Any member may request a transfer. If it times out, an election follows the removal.
             self.transfer(self.member_id(), self.limits.election).await;
         }
     }
 
-    /// Before this member stops: another one leads, if this one does and there is one in touch. Whoever has been so for
-    /// longest.
-    pub async fn hand_leadership_over(&self) {
+    /// If this member is the leader, transfers leadership to the voter that has been connected longest, if there is
+    /// one. It precedes a shutdown or this member's removal.
+    pub async fn transfer_leadership(&self) {
         if self.progress().leader() != self.member_id().0 {
             return;
         }
@@ -156,8 +156,8 @@ impl Node {
     }
 
     /// Waits for a response from the leader; `None` once another member leads, as a frozen leader never responds.
-    pub(super) async fn while_led_by<T>(&self, leader: MemberId, answer: impl Future<Output = T>) -> Option<T> {
-        let mut answer = std::pin::pin!(answer);
+    pub(super) async fn while_led_by<T>(&self, leader: MemberId, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = std::pin::pin!(response);
         loop {
             let changed = self.leadership.changed.notified();
             if self.progress().leader() != leader.0 {
@@ -165,16 +165,16 @@ impl Node {
             }
             tokio::select! {
                 biased;
-                answer = &mut answer => return Some(answer),
+                response = &mut response => return Some(response),
                 () = changed => {}
             }
         }
     }
 
-    /// The leader, as soon as there is one that the membership knows.
+    /// Waits for a leader whose peer URLs are in the membership.
     ///
     /// # Errors
-    /// `etcdserver: no leader` when there is none until then.
+    /// `etcdserver: no leader` if there is none by `deadline`.
     pub async fn wait_leader(&self, deadline: Instant) -> Result<Member, Status> {
         loop {
             let leader = MemberId(self.progress().leader());
@@ -189,9 +189,11 @@ impl Node {
     }
 }
 
-/// The time until then; `None` when it is over.
+/// The time until `deadline`; `None` once it has passed.
 pub fn time_left(deadline: Instant) -> Option<Duration> {
-    deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
+    deadline
+        .checked_duration_since(Instant::now())
+        .filter(|remaining| !remaining.is_zero())
 }
 
 #[cfg(test)]
@@ -199,11 +201,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tells_of_loss_and_of_beginning() {
+    async fn waiters_see_an_earlier_election_and_leader_loss() {
         let leadership = Leadership::default();
-        leadership.begun();
-        leadership.wait_begun().await;
+        leadership.notify_elected();
+        leadership.wait_elected().await;
         leadership.lost.send_replace(true);
-        leadership.lost().await;
+        leadership.wait_lost().await;
     }
 }

@@ -38,7 +38,7 @@ use tokio::sync::{Notify, watch};
 use world::Clock;
 use world::os::OsClock;
 
-use crate::auth::Proofs;
+use crate::auth::AuthConfig;
 use crate::peer_client::Peers;
 use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
 use crate::tracing::Tracer;
@@ -47,14 +47,14 @@ pub(crate) use self::audit::AuditedCall;
 use committer::Committer;
 use diagnostics::Diagnostics;
 use leadership::Leadership;
-pub(crate) use leadership::watch_for_loss;
+pub(crate) use leadership::monitor_leader_loss;
 use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 use propose::Proposals;
 pub(crate) use quotas::excess_action;
 use read::Reads;
 
-/// What the flags say about requests.
+/// Request limits and timeouts, from the flags.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Largest proposal after encoding, in bytes.
@@ -63,15 +63,15 @@ pub struct Limits {
     /// How long a proposal or a read index may take.
     pub request_timeout: Duration,
     pub watch_progress_interval: Duration,
-    /// Without a leader for so long, a member stands for election.
+    /// `--election-timeout`.
     pub election: Duration,
     /// `--strict-reconfig-check`.
     pub strict_reconfig: bool,
-    /// The gate `PriorityRequest`: an overloaded member still takes the end of leases.
+    /// The `PriorityRequest` feature gate: an overloaded member still accepts lease revocations.
     pub lease_revokes_first: bool,
-    /// From when on a unary request is slow.
+    /// `--warning-unary-request-duration`.
     pub warning_unary: Duration,
-    /// From when on the application of a request is slow; reads that are answered from here count as applied.
+    /// `--warning-apply-duration`. It also covers reads of the local store.
     pub warning_apply: Duration,
 }
 
@@ -101,7 +101,7 @@ impl Limits {
     }
 }
 
-/// What the handlers ask of the continuous backup.
+/// The handlers' interface to the continuous backup.
 pub(crate) trait BackupControl: Send + Sync {
     fn report(&self) -> BackupStatusResponse;
 
@@ -119,7 +119,7 @@ pub struct Node {
     diagnostics: Diagnostics,
     audit: Option<Arc<Audit>>,
     quota_warnings: quotas::Warnings,
-    proofs: Proofs,
+    auth_config: AuthConfig,
     peers: Peers,
     /// It refers back to this node, so it is detached at shutdown.
     transport: RwLock<Option<peer::Transport>>,
@@ -182,7 +182,7 @@ impl Node {
     pub(crate) fn new(
         state: Handles,
         config: &Config,
-        proofs: Proofs,
+        auth_config: AuthConfig,
         clock: OsClock,
         peers: Peers,
         queues: &Queues,
@@ -198,14 +198,14 @@ impl Node {
             quota_warnings: quotas::Warnings::default(),
             clock,
             metrics,
-            proofs,
+            auth_config,
             peers,
             transport: RwLock::default(),
             tracer: OnceLock::new(),
             backup: OnceLock::new(),
             leadership: Leadership::default(),
             learner_limit: LearnerLimit {
-                own: config.max_learners as usize,
+                local: config.max_learners as usize,
                 assume_equal: config.assume_equal_max_learners,
                 adding: tokio::sync::Mutex::default(),
             },
@@ -271,7 +271,7 @@ impl Node {
         self.removed.notified().await;
     }
 
-    /// Sends clients to other members from now on.
+    /// Begins the drain, which sends clients to other members.
     pub(crate) fn begin_leaving(&self) {
         self.leaving.send_replace(true);
     }
@@ -281,7 +281,7 @@ impl Node {
         self.leaving.subscribe()
     }
 
-    /// The header of an answer. Revision 0 stands for the store's current one.
+    /// A response header. Revision 0 stands for the store's current revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         let revision = if revision == 0 { self.store().revision() } else { revision };
         ResponseHeader {
@@ -290,7 +290,7 @@ impl Node {
         }
     }
 
-    /// The header of answers that tell no revision (membership).
+    /// A response header with revision 0, as in the Cluster service's responses.
     pub fn header_without_revision(&self) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id().0,
@@ -300,15 +300,15 @@ impl Node {
         }
     }
 
-    /// Completes the header that the applier made.
-    pub fn complete(&self, header: &mut Option<ResponseHeader>) {
+    /// Adds the cluster ID, member ID and term to a header from the applier, which sets only the revision.
+    pub fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
-    /// Ends when this member leaves.
-    pub async fn leaves(&self) {
-        // The sender lives in this very structure.
+    /// Completes when this member begins to drain its clients, for a shutdown or after its removal.
+    pub async fn wait_leaving(&self) {
+        // Cannot fail: `self` owns the sender.
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
     }
 
@@ -316,12 +316,12 @@ impl Node {
         self.clock.now()
     }
 
-    /// Whether this member leads, as far as it knows.
+    /// Whether this member believes that it is the leader. A deposed leader may not know yet.
     pub fn leads(&self) -> bool {
         self.state.leads()
     }
 
-    /// Since when that member is in touch; `None` when it is not.
+    /// The time since which member `id` has been connected; `None` if it is not.
     pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.transport()?.active_since(id)
     }
@@ -332,24 +332,23 @@ impl Node {
     }
 }
 
-/// Takes a waiter out of the table when its request is given up, be it that its time is over or that its client has
-/// gone.
-struct Registered<'a, W> {
+/// Unregisters a waiter whose request times out or is cancelled.
+struct WaiterGuard<'a, W> {
     waiters: &'a Waiters<W>,
     id: u64,
-    /// Count those.
-    given_up: &'a [&'a Counter],
+    /// Incremented if the waiter was still registered.
+    abandon_counters: &'a [&'a Counter],
 }
 
-impl<W> Drop for Registered<'_, W> {
+impl<W> Drop for WaiterGuard<'_, W> {
     fn drop(&mut self) {
         if self.waiters.take(self.id).is_some() {
-            self.given_up.iter().for_each(|counter| counter.inc());
+            self.abandon_counters.iter().for_each(|counter| counter.inc());
         }
     }
 }
 
-/// What a store cannot answer is the client's fault, or the end of the database.
+/// Maps an MVCC error to its etcd client error. A storage failure has none, and becomes `Unknown`.
 pub fn store_error(error: mvcc::MvccError) -> Status {
     match error.api() {
         Some(error) => error.into(),
@@ -357,7 +356,7 @@ pub fn store_error(error: mvcc::MvccError) -> Status {
     }
 }
 
-/// Encodes a message for the transport.
+/// Encodes a protobuf message, usually for a proposal.
 pub fn encode(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }

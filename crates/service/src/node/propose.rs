@@ -1,5 +1,7 @@
-//! A request on its way through the log, seen by whoever waits for its answer: it is wrapped, proposed, and answered
-//! once it is applied.
+//! The proposer's side of a write: authenticates the caller, submits the request to the replicator, and waits until
+//! this member has applied it.
+//!
+//! The request ID in the entry's header connects the applier's result to the waiting caller.
 
 use std::time::Instant;
 
@@ -14,37 +16,37 @@ use member::propose::{Body, Waiters};
 use member::replicate::{EntryKind, Input, Proposal, ProposalId};
 use telemetry::metrics::Metrics;
 
-use super::{AuditedCall, Node, Registered};
+use super::{AuditedCall, Node, WaiterGuard};
 use crate::auth::Caller;
 use crate::queues::{RaftCommand, Waiter};
 
-/// The proposals that wait for their answers.
+/// The callers that wait for their proposals to be applied, by request ID.
 #[derive(Default)]
 pub(crate) struct Proposals {
     waiters: Waiters<Waiter<Result<Response, Status>>>,
 }
 
-/// Notes how long a request took, also one that was given up.
-struct Timed<'a> {
+/// Records a request's latency when dropped, so that cancelled requests are counted too.
+struct LatencyTimer<'a> {
     metrics: &'a Metrics,
     body: Body,
-    begun: Instant,
+    started: Instant,
     succeeded: bool,
 }
 
-impl Drop for Timed<'_> {
+impl Drop for LatencyTimer<'_> {
     fn drop(&mut self) {
-        self.metrics.request_took(self.body.into(), self.succeeded, self.begun.elapsed());
+        self.metrics.request_took(self.body.into(), self.succeeded, self.started.elapsed());
     }
 }
 
-/// Takes a write out of the admission queue when its caller gives up.
-struct Pending<'a> {
+/// Takes a write out of the admission queue when its caller cancels or times out. An admitted write may still commit.
+struct CancelOnDrop<'a> {
     node: &'a Node,
     id: u64,
 }
 
-impl Drop for Pending<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if self.node.proposals.waiters.take(self.id).is_some() {
             self.node.metrics.server_proposals_failed_total.inc();
@@ -54,43 +56,44 @@ impl Drop for Pending<'_> {
 }
 
 impl Node {
-    /// Has a request of this member itself put in order and applied on every member.
+    /// Proposes a request on this member's own behalf, and waits until this member has applied it.
     pub async fn propose(&self, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_for(&Caller::Itself, body, raw).await
     }
 
-    /// Has a client's request put in order and applied on every member. `raw` is the request as the client encoded it.
+    /// Proposes a client's request with the caller's identity, and waits until this member has applied it. `raw` is the
+    /// encoded request. After a timeout, the request may still commit.
     pub async fn propose_for(&self, caller: &Caller, body: Body, raw: &[u8]) -> Result<Response, Status> {
         self.propose_shared(caller, body, Bytes::copy_from_slice(raw)).await
     }
 
     /// As [`Node::propose_for`], without a copy of the request while it is queued.
     pub(crate) async fn propose_shared(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
-        let mut timed = Timed {
+        let mut timer = LatencyTimer {
             metrics: &self.metrics,
             body,
-            begun: Instant::now(),
+            started: Instant::now(),
             succeeded: false,
         };
-        let result = self.put_in_order(caller, body, raw).await;
-        timed.succeeded = result.is_ok();
+        let result = self.propose_and_wait(caller, body, raw).await;
+        timer.succeeded = result.is_ok();
         result
     }
 
-    async fn put_in_order(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
+    async fn propose_and_wait(&self, caller: &Caller, body: Body, raw: Bytes) -> Result<Response, Status> {
         let gate = self.limits.write_gate();
         gate.check_backlog(body, &self.state, || self.is_database_behind())
             .inspect_err(|_| self.metrics.server_proposals_failed_total.inc())?;
         if !matches!(body, Body::Put | Body::DeleteRange | Body::Txn) {
             self.catch_up_for_jwt(caller).await?;
         }
-        let asker = self.identify(caller).await?;
+        let auth_info = self.identify(caller).await?;
         let id = self.ids().next();
-        let origin = caller.origin(&asker.username);
+        let origin = caller.origin(&auth_info.username);
         let header = RequestHeader {
             id,
-            username: asker.username,
-            auth_revision: asker.revision,
+            username: auth_info.username,
+            auth_revision: auth_info.revision,
         };
         let timeout = caller.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let write = gate.submission(self.now(), origin, timeout, (header, body, raw))?;
@@ -112,17 +115,19 @@ impl Node {
         self.await_applied(id, RaftCommand::Propose(proposal)).await
     }
 
+    /// Registers a waiter before it submits `command`, so that the result cannot be missed. While it waits, it checks
+    /// periodically whether the write has timed out.
     async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
         let mut now = self.now();
         let write = self.limits.write_gate().wait(now, &self.state);
         let (waiter, mut receiver) = Waiter::new();
         self.proposals.waiters.register(id, waiter);
-        let _pending = Pending { node: self, id };
+        let _cancel = CancelOnDrop { node: self, id };
         self.raft.execute_batched(command);
         loop {
-            if let Ok(answer) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
+            if let Ok(result) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
                 self.recorder.stages.take_over(id, || self.now());
-                return answer.unwrap_or_else(|_| Err(Error::Stopped.into()));
+                return result.unwrap_or_else(|_| Err(Error::Stopped.into()));
             }
             now = self.now();
             write.check(now, &self.state, &|id| self.uptime(id))?;
@@ -138,7 +143,8 @@ impl Node {
         self.proposals.waiters.len()
     }
 
-    /// Refuses a request that does not fit the quota, once the alarm is raised: whoever is refused finds it.
+    /// Rejects a request that would exceed the database quota. It first waits for the NOSPACE alarm to be raised, so
+    /// that a rejected client finds the alarm set.
     ///
     /// # Errors
     /// `etcdserver: mvcc: database space exceeded`.
@@ -151,27 +157,27 @@ impl Node {
             let id = self.ids().next();
             let (waiter, receiver) = Waiter::new();
             self.proposals.waiters.register(id, waiter);
-            let _registered = Registered {
+            let _guard = WaiterGuard {
                 waiters: &self.proposals.waiters,
                 id,
-                given_up: &[],
+                abandon_counters: &[],
             };
             self.apply.send(ApplyCommand::Full(id));
-            // There is no space either way.
+            // The request is rejected even if raising the alarm fails or times out.
             let _ = tokio::time::timeout(self.limits.request_timeout, receiver).await;
         }
         Err(Error::NoSpace.into())
     }
 
-    /// Nothing more will be applied here: what became of all that still waits, nobody can tell.
-    pub(crate) fn give_up_proposals(&self) {
+    /// Fails all waiting callers once this member applies no more entries. Their proposals may or may not commit.
+    pub(crate) fn fail_pending_proposals(&self) {
         for (_, waiter) in self.proposals.waiters.take_all() {
             waiter.wake(Err(Error::Stopped.into()));
         }
     }
 
-    /// Refuses a request whose waiter still waits.
-    pub(crate) fn refuse(&self, id: u64, status: Status) {
+    /// Fails a proposal, if its caller still waits.
+    pub(crate) fn reject_proposal(&self, id: u64, status: Status) {
         if let Some(waiter) = self.proposals.waiters.take(id) {
             waiter.wake(Err(status));
         }

@@ -1,4 +1,4 @@
-//! Writes on keys: drives `member::prefix_quota` before they are proposed.
+//! Checks writes against the prefix quotas (`member::prefix_quota`), and then proposes them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,26 +20,27 @@ use super::{Node, store_error};
 use crate::auth::Caller;
 
 /// A waiting write that is not woken checks again after this time.
-const RECHECK: Duration = Duration::from_millis(100);
-/// Between two log lines about one prefix.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum time between two warnings about one prefix.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each prefix was last warned about.
 #[derive(Default)]
 pub(super) struct Warnings(Mutex<HashMap<Vec<u8>, Duration>>);
 
-/// What happens to a write beyond a quota, in metrics and in the log.
+/// The `action` label and log field for a write that exceeds a quota.
 pub(crate) fn excess_action(only_warns: bool) -> &'static str {
     if only_warns { "accepted" } else { "rejected" }
 }
 
-/// Keeps a reservation beyond a call that ends without the write's result.
-struct Held<'n> {
+/// Keeps a reservation for an election timeout if the call ends without a definite result, because the write may still
+/// commit.
+struct ReservationGuard<'n> {
     node: &'n Node,
     reservation: Option<Reservation>,
 }
 
-impl Drop for Held<'_> {
+impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
         if let Some(reservation) = self.reservation.take() {
             self.node
@@ -63,7 +64,7 @@ impl Node {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.await_room(caller, request, verdict)).await?,
         };
-        let mut held = Held {
+        let mut guard = ReservationGuard {
             node: self,
             reservation: Some(reservation),
         };
@@ -72,7 +73,7 @@ impl Node {
             .as_ref()
             .is_err_and(|error| matches!(error.code, Code::Unavailable | Code::DeadlineExceeded))
         {
-            held.reservation = None;
+            guard.reservation = None;
         }
         result
     }
@@ -115,7 +116,7 @@ impl Node {
                     return Err(excess.status(escape, sizes::text));
                 }
                 Verdict::Wait if self.now() >= deadline => return Err(Error::RequestTooManyRequests.into()),
-                Verdict::Wait => _ = tokio::time::timeout(RECHECK, turn.notified()).await,
+                Verdict::Wait => _ = tokio::time::timeout(RECHECK_INTERVAL, turn.notified()).await,
                 Verdict::Confirm => {
                     self.read_index().await?;
                     // A rejection reveals the quota, and the result of a transaction's comparisons.

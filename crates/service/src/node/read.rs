@@ -1,4 +1,5 @@
-//! When a read may be answered: once all that was acknowledged before it is applied here.
+//! The wait before a linearizable read: until this member has applied every write that was acknowledged before the read
+//! began.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,7 +9,7 @@ use member::replicate::{Input, ReadContext};
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
-use super::{Node, Registered};
+use super::{Node, WaiterGuard};
 use crate::queues::{LogCommand, RaftCommand, Waiter, Wakeups};
 
 /// The reads that wait for their read index.
@@ -19,24 +20,26 @@ pub(crate) struct Reads {
 }
 
 impl Node {
-    /// These reads may be answered.
+    /// Wakes reads whose read index has been applied.
     pub(crate) fn release_reads(&self, reads: Vec<ReadContext>, wakeups: &mut Wakeups) {
         let waiters = reads.into_iter().filter_map(|ReadContext(id)| self.reads.waiters.take(id));
         waiters.for_each(|waiter| wakeups.read(waiter));
         wakeups.flush();
     }
 
-    /// These reads fail as the member stops, and their clients retry on another one.
-    pub(crate) fn refuse_reads(&self, reads: Vec<ReadContext>) {
+    /// Fails reads as the member stops. Dropping a waiter marks its read as unprocessed, so the client retries on
+    /// another member.
+    pub(crate) fn reject_reads(&self, reads: Vec<ReadContext>) {
         reads.into_iter().for_each(|ReadContext(id)| drop(self.reads.waiters.take(id)));
     }
 
-    /// Whether a linearizable read may be answered at once from what is here.
+    /// Whether a linearizable read can skip the read index, because this member is the only one and its state is
+    /// current.
     pub fn reads_are_local(&self) -> bool {
         self.progress().reads_are_local()
     }
 
-    /// Waits until everything that was acknowledged anywhere before this call is applied here.
+    /// Waits until this member has applied every write that any member acknowledged before this call.
     pub async fn read_index(&self) -> Result<(), Status> {
         self.await_read(RaftCommand::Read).await
     }
@@ -53,42 +56,42 @@ impl Node {
         let id = self.reads.next.fetch_add(1, Ordering::Relaxed);
         let (waiter, receiver) = Waiter::new();
         self.reads.waiters.register(id, waiter);
-        let _registered = Registered {
+        let _guard = WaiterGuard {
             waiters: &self.reads.waiters,
             id,
-            given_up: &[
+            abandon_counters: &[
                 &self.metrics.server_read_indexes_failed_total,
                 &self.metrics.server_slow_read_indexes_total,
             ],
         };
         self.raft.execute_batched(command(ReadContext(id)));
-        let answer = self.in_time(receiver).await;
-        if answer.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
+        let result = self.wait_with_timeout(receiver).await;
+        if result.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
             log::warn(
                 "timed out waiting for read index response (local node might have slow network)",
                 &[field("timeout", self.limits.request_timeout)],
             );
         }
-        answer
+        result
     }
 
-    /// Waits for a word from one of the threads, as long as a request may take.
-    async fn in_time(&self, word: oneshot::Receiver<()>) -> Result<(), Status> {
-        match tokio::time::timeout(self.limits.request_timeout, word).await {
+    /// Waits up to the request timeout. A dropped sender means that the member is stopping.
+    async fn wait_with_timeout(&self, receiver: oneshot::Receiver<()>) -> Result<(), Status> {
+        match tokio::time::timeout(self.limits.request_timeout, receiver).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(Status::from(Error::Stopped).unprocessed()),
             Err(_) => Err(Error::Timeout.into()),
         }
     }
 
-    /// Waits until the log's thread is through with what it has in hand. Reads need no log; a member whose disk hangs
-    /// is unfit nevertheless.
+    /// Waits until the WAL thread reaches a marker in its queue. Health checks use it, because reads still succeed
+    /// while the WAL's disk hangs.
     ///
     /// # Errors
     /// `etcdserver: request timed out`
-    pub async fn log_moves(&self) -> Result<(), Status> {
-        let (sender, passed) = oneshot::channel();
-        self.log.send(LogCommand::Pass(sender));
-        self.in_time(passed).await
+    pub async fn probe_wal(&self) -> Result<(), Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.log.send(LogCommand::Probe(sender));
+        self.wait_with_timeout(receiver).await
     }
 }

@@ -1,4 +1,4 @@
-//! What members ask each other outside of consensus, one function each (`docs/peer-protocol.md#other-endpoints`).
+//! Requests to other members outside Raft, one function per endpoint (`docs/peer-protocol.md#other-endpoints`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use member::cluster::{Member, Version};
 use net::dial::Dialler;
-use net::fetch::{Answer, Call, CallError, Client};
+use net::fetch::{Call, CallError, Client, FullResponse};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -22,21 +22,21 @@ use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";
 
-/// The membership as a running member tells it.
+/// The response of `/members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCluster {
     pub id: ClusterId,
-    /// By id.
+    /// Sorted by ID.
     pub members: Vec<Member>,
 }
 
-/// The versions that a member tells.
+/// The response of `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RemoteVersions {
-    /// What its binary is.
+    /// The version of the member's binary.
     #[serde(rename = "etcdserver", default)]
     pub server: String,
-    /// `not_decided` while the cluster has none.
+    /// The cluster version; `not_decided` while there is none.
     #[serde(rename = "etcdcluster", default)]
     pub cluster: String,
 }
@@ -51,7 +51,7 @@ impl RemoteVersions {
     }
 }
 
-/// The hash of another member's data.
+/// The response of `/members/hashkv`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteHash {
     #[serde(default)]
@@ -64,7 +64,7 @@ pub struct RemoteHash {
     pub hash_revision: i64,
 }
 
-/// Its header.
+/// The header of a [`RemoteHash`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteHeader {
     /// The member's current revision.
@@ -76,29 +76,29 @@ fn is_zero<N: Default + PartialEq>(number: &N) -> bool {
     *number == N::default()
 }
 
-/// What came of a request that the leader had to answer.
+/// The result of a lease request that was forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarded<T> {
     Done(T),
-    /// The final answer: there is no such lease or member.
+    /// The lease does not exist. A retry would not help.
     NotFound,
-    /// This member could not answer; another or a later one may.
+    /// The request failed. It may succeed later, or on another leader.
     Failed(String),
 }
 
-/// What came of a promotion.
+/// The result of a learner promotion on the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Promotion {
     Done(Vec<Member>),
     NotFound,
     NotReady,
     NotLearner,
-    /// Took too long over there.
+    /// The leader reported a timeout.
     TimedOut,
     Failed(String),
 }
 
-/// Other members, as far as plain requests go.
+/// The HTTP client for other members' peer endpoints.
 #[derive(Clone)]
 pub struct Peers {
     client: Arc<Client>,
@@ -123,29 +123,29 @@ impl Peers {
         &self.dialler
     }
 
-    pub(super) async fn ask(&self, url: &str, call: &Call, limit: Duration) -> Result<Answer, CallError> {
+    pub(super) async fn request(&self, url: &str, call: &Call, timeout: Duration) -> Result<FullResponse, CallError> {
         let url: Url = url::parse(url).map_err(|error| CallError::Connection(error.to_string()))?;
-        self.client.call(&url, call, limit).await
+        self.client.call(&url, call, timeout).await
     }
 
-    pub(super) async fn ask_head(
+    pub(super) async fn request_headers(
         &self,
         url: &str,
         call: &Call,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(StatusCode, HeaderMap), CallError> {
         let url: Url = url::parse(url).map_err(|error| CallError::Connection(error.to_string()))?;
-        self.client.head(&url, call, limit).await
+        self.client.head(&url, call, timeout).await
     }
 
-    /// The members, from one of them.
+    /// Fetches the cluster ID and the membership from one member.
     ///
     /// # Errors
-    /// `CallError`, also for answers that are no list of members.
-    pub async fn members(&self, url: &str, limit: Duration) -> Result<RemoteCluster, CallError> {
-        let answer = self.ask(url, &Call::get("/members"), limit).await?;
-        expect_ok(url, &answer)?;
-        let id = answer
+    /// The request fails, or its response is not a member list.
+    pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, CallError> {
+        let response = self.request(url, &Call::get("/members"), timeout).await?;
+        expect_ok(url, &response)?;
+        let id = response
             .headers
             .get(CLUSTER_ID)
             .and_then(|id| id.to_str().ok())
@@ -153,38 +153,39 @@ impl Peers {
             .ok_or_else(|| CallError::Answer(format!("{url}: no cluster id in the header of /members")))?;
         Ok(RemoteCluster {
             id: ClusterId(id),
-            members: members_from_json(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
+            members: members_from_json(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
         })
     }
 
-    /// The versions of a member.
+    /// Fetches a member's server and cluster versions.
     ///
     /// # Errors
-    /// As those of `members`.
-    pub async fn version(&self, url: &str, limit: Duration) -> Result<RemoteVersions, CallError> {
-        let answer = self.ask(url, &Call::get("/version"), limit).await?;
-        // Members older than 2.1 have no such page.
-        if answer.status == StatusCode::NOT_FOUND {
+    /// The request fails, or its response is invalid.
+    pub async fn version(&self, url: &str, timeout: Duration) -> Result<RemoteVersions, CallError> {
+        let response = self.request(url, &Call::get("/version"), timeout).await?;
+        // etcd before 2.1 lacks this endpoint.
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(RemoteVersions {
                 server: "2.0.0".to_owned(),
                 cluster: "2.0.0".to_owned(),
             });
         }
-        expect_ok(url, &answer)?;
-        serde_json::from_slice(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
+        expect_ok(url, &response)?;
+        serde_json::from_slice(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
     }
 
-    /// Whether a downgrade is going on. Members older than 3.5 know of none.
+    /// Whether a downgrade is in progress. The member responds only after a linearizable read. etcd before 3.5 lacks
+    /// the endpoint, which counts as false.
     ///
     /// # Errors
-    /// As those of `members`.
-    pub async fn downgrade_enabled(&self, url: &str, limit: Duration) -> Result<bool, CallError> {
-        let answer = self.ask(url, &Call::get("/downgrade/enabled"), limit).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+    /// The request fails, or its response is invalid.
+    pub async fn downgrade_enabled(&self, url: &str, timeout: Duration) -> Result<bool, CallError> {
+        let response = self.request(url, &Call::get("/downgrade/enabled"), timeout).await?;
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        expect_ok(url, &answer)?;
-        match answer.text().as_str() {
+        expect_ok(url, &response)?;
+        match response.text().as_str() {
             "true" => Ok(true),
             "false" => Ok(false),
             other => Err(CallError::Answer(format!("{url}: neither true nor false: {other}"))),
@@ -192,43 +193,43 @@ impl Peers {
     }
 
     /// A member's `--max-learners`. `None` if it is unreachable or does not report it, as etcd does not.
-    pub(crate) async fn max_learners(&self, url: &str, limit: Duration) -> Option<usize> {
-        let answer = self.ask(url, &Call::get("/members/max-learners"), limit).await.ok()?;
-        answer.text().parse().ok().filter(|_| answer.status == StatusCode::OK)
+    pub(crate) async fn max_learners(&self, url: &str, timeout: Duration) -> Option<usize> {
+        let response = self.request(url, &Call::get("/members/max-learners"), timeout).await.ok()?;
+        response.text().parse().ok().filter(|_| response.status == StatusCode::OK)
     }
 
-    /// Has the leader renew a lease; its time to live in seconds.
-    pub async fn renew(&self, url: &str, id: LeaseId, limit: Duration) -> Forwarded<i64> {
-        let begun = Instant::now();
-        if let Some(result) = self.renew_together(url, id, limit).await {
+    /// Forwards a renewal to the leader, in a batch if possible. Returns the TTL in seconds.
+    pub async fn renew(&self, url: &str, id: LeaseId, timeout: Duration) -> Forwarded<i64> {
+        let started = Instant::now();
+        if let Some(result) = self.renew_batched(url, id, timeout).await {
             return result;
         }
-        let limit = limit.saturating_sub(begun.elapsed());
+        let timeout = timeout.saturating_sub(started.elapsed());
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
         let call = Call::post("/leases", PROTOBUF, request.encode_to_vec());
-        match self.lease_answer::<pb::LeaseKeepAliveResponse>(url, &call, limit).await {
-            Forwarded::Done(answer) if answer.id == id.0 => Forwarded::Done(answer.ttl),
+        match self.lease_request::<pb::LeaseKeepAliveResponse>(url, &call, timeout).await {
+            Forwarded::Done(response) if response.id == id.0 => Forwarded::Done(response.ttl),
             Forwarded::Done(_) => Forwarded::Failed("lease: renew id mismatch".to_owned()),
             Forwarded::NotFound => Forwarded::NotFound,
             Forwarded::Failed(error) => Forwarded::Failed(error),
         }
     }
 
-    /// Asks the leader how long a lease has to live.
+    /// Forwards a time-to-live request to the leader.
     pub async fn time_to_live(
         &self,
         url: &str,
         id: LeaseId,
         keys: bool,
-        limit: Duration,
+        timeout: Duration,
     ) -> Forwarded<pb::LeaseTimeToLiveResponse> {
         let request = leasepb::LeaseInternalRequest {
             lease_time_to_live_request: Some(pb::LeaseTimeToLiveRequest { id: id.0, keys }),
         };
         let call = Call::post("/leases/internal", PROTOBUF, request.encode_to_vec());
-        match self.lease_answer::<leasepb::LeaseInternalResponse>(url, &call, limit).await {
-            Forwarded::Done(answer) => match answer.lease_time_to_live_response {
-                Some(answer) if answer.id == id.0 => Forwarded::Done(answer),
+        match self.lease_request::<leasepb::LeaseInternalResponse>(url, &call, timeout).await {
+            Forwarded::Done(response) => match response.lease_time_to_live_response {
+                Some(response) if response.id == id.0 => Forwarded::Done(response),
                 _ => Forwarded::Failed("lease: renew id mismatch".to_owned()),
             },
             Forwarded::NotFound => Forwarded::NotFound,
@@ -236,41 +237,43 @@ impl Peers {
         }
     }
 
-    async fn lease_answer<A: Message + Default>(&self, url: &str, call: &Call, limit: Duration) -> Forwarded<A> {
-        let asking = Box::pin(async {
+    async fn lease_request<A: Message + Default>(&self, url: &str, call: &Call, timeout: Duration) -> Forwarded<A> {
+        let sending = Box::pin(async {
             let _slot = self.lease_calls.acquire().await;
-            self.ask(url, call, limit).await
+            self.request(url, call, timeout).await
         });
-        let answer = match tokio::time::timeout(limit, asking).await.unwrap_or(Err(CallError::TimedOut)) {
-            Ok(answer) => answer,
+        let response = match tokio::time::timeout(timeout, sending).await.unwrap_or(Err(CallError::TimedOut)) {
+            Ok(response) => response,
             Err(error) => return Forwarded::Failed(error.to_string()),
         };
-        match answer.status {
+        match response.status {
             StatusCode::OK => {
-                A::decode(answer.body).map_or_else(|error| Forwarded::Failed(error.to_string()), Forwarded::Done)
+                A::decode(response.body).map_or_else(|error| Forwarded::Failed(error.to_string()), Forwarded::Done)
             }
             StatusCode::NOT_FOUND => Forwarded::NotFound,
             StatusCode::REQUEST_TIMEOUT => {
                 Forwarded::Failed("waiting for node to catch up its applied index has timed out".to_owned())
             }
-            status => Forwarded::Failed(format!("lease: unknown error(status {}, {})", status.as_u16(), answer.text())),
+            status => {
+                Forwarded::Failed(format!("lease: unknown error(status {}, {})", status.as_u16(), response.text()))
+            }
         }
     }
 
-    /// Has the leader make a voter of a learner.
-    pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, limit: Duration) -> Promotion {
+    /// Forwards a learner's promotion to the leader.
+    pub async fn promote(&self, url: &str, id: MemberId, token: Option<&[u8]>, timeout: Duration) -> Promotion {
         let mut call = Call::get(format!("/members/promote/{}", id.0));
         call.method = Method::POST;
         if let Some(token) = token.and_then(|token| HeaderValue::from_bytes(token).ok()) {
             call.headers.insert(http::header::AUTHORIZATION, token);
         }
-        let answer = match self.ask(url, &call, limit).await {
-            Ok(answer) => answer,
+        let response = match self.request(url, &call, timeout).await {
+            Ok(response) => response,
             Err(error) => return Promotion::Failed(error.to_string()),
         };
-        let text = answer.text();
-        match answer.status {
-            StatusCode::OK => members_from_json(&answer.body)
+        let text = response.text();
+        match response.status {
+            StatusCode::OK => members_from_json(&response.body)
                 .map_or_else(|error| Promotion::Failed(error.to_string()), Promotion::Done),
             StatusCode::NOT_FOUND => Promotion::NotFound,
             StatusCode::REQUEST_TIMEOUT => Promotion::TimedOut,
@@ -284,16 +287,17 @@ impl Peers {
         }
     }
 
-    /// The hash of a member's data up to a revision; 0 for its current one.
+    /// Fetches a member's KV hash up to `revision`, or up to its current revision for 0.
     ///
     /// # Errors
-    /// As those of `members`; texts of revisions that it does not have any more, or not yet, are in there.
+    /// The request fails, or its response is invalid. For a compacted or future revision, the error contains the
+    /// member's message.
     pub async fn hash_kv(
         &self,
         url: &str,
         cluster: ClusterId,
         revision: i64,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<RemoteHash, CallError> {
         let body = if revision == 0 {
             "{}".to_owned()
@@ -305,13 +309,13 @@ impl Peers {
         call.headers
             .insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         call.body = Bytes::from(body);
-        let answer = self.ask(url, &call, limit).await?;
-        expect_ok(url, &answer)?;
-        serde_json::from_slice(&answer.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
+        let response = self.request(url, &call, timeout).await?;
+        expect_ok(url, &response)?;
+        serde_json::from_slice(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))
     }
 }
 
-/// The header that says which cluster is meant.
+/// Headers that name the cluster for which a request is intended.
 pub(super) fn cluster_header(cluster: ClusterId) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Ok(id) = HeaderValue::from_str(&cluster.to_string()) {
@@ -327,9 +331,9 @@ fn members_from_json(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
     Ok(members)
 }
 
-fn expect_ok(url: &str, answer: &Answer) -> Result<(), CallError> {
-    if answer.status == StatusCode::OK {
+fn expect_ok(url: &str, response: &FullResponse) -> Result<(), CallError> {
+    if response.status == StatusCode::OK {
         return Ok(());
     }
-    Err(CallError::Answer(format!("{url}: {}: {}", answer.status, answer.text())))
+    Err(CallError::Answer(format!("{url}: {}: {}", response.status, response.text())))
 }

@@ -1,7 +1,7 @@
-//! What running members say before this one starts for the first time: whether it is one of them already, and for one
-//! who joins, who they are and whether their version suits.
+//! Queries the running members before this member's first start. For a new cluster, the result shows whether this
+//! member was already bootstrapped. For a join, it provides the membership, and the versions are checked.
 //!
-//! Asks one member after the other, as etcd does, and takes the first answer. Never decides about ids: bootstrap does.
+//! As in etcd, the members are tried in turn and the first response is used. `member::bootstrap` assigns the IDs.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,15 @@ use telemetry::log::{self, error_field, field};
 
 use crate::peer_client::{Peers, RemoteCluster, RemoteVersions};
 
-/// How long a member may take to answer one who begins a cluster.
-const NEW_LIMIT: Duration = Duration::from_secs(1);
-/// The same for one who joins.
-const JOIN_LIMIT: Duration = Duration::from_secs(10);
+pub use crate::deprecated::peers_join::*;
+
+/// The timeout per peer URL with `--initial-cluster-state=new`.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout per peer URL with `--initial-cluster-state=existing`.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The oldest cluster version that this server works with.
-const OLDEST: Version = Version::new(3, 0, 0);
+const MIN_CLUSTER_VERSION: Version = Version::new(3, 0, 0);
 
 /// Why this member must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,11 +33,12 @@ pub enum JoinError {
     Incompatible,
 }
 
-/// Asks the other members of `--initial-cluster`. `None` when a cluster begins and none of them runs yet.
+/// Fetches the membership from the other members of `--initial-cluster`. `None` for a new cluster in which none of them
+/// responds yet.
 ///
 /// # Errors
-/// `JoinError` for one who joins.
-pub async fn ask(
+/// Only when joining an existing cluster: no member responds, or the cluster version is incompatible.
+pub async fn fetch_existing_cluster(
     config: &Config,
     initial: &InitialCluster,
     peers: &Peers,
@@ -48,29 +51,37 @@ pub async fn ask(
         .collect();
     urls.sort();
     if config.initial_cluster_state != "existing" {
-        let found = fetch(peers, &urls, NEW_LIMIT, false).await.ok();
-        return Ok(found.map(|cluster| named_as_configured(cluster, initial)));
+        let found = fetch(peers, &urls, BOOTSTRAP_TIMEOUT, false).await.ok();
+        return Ok(found.map(|cluster| with_configured_urls(cluster, initial)));
     }
-    let cluster = fetch(peers, &urls, JOIN_LIMIT, true).await.map_err(JoinError::Fetch)?;
-    let cluster = named_as_configured(cluster, initial);
-    let own = initial.members().get(&config.name);
+    let cluster = fetch(peers, &urls, JOIN_TIMEOUT, true).await.map_err(JoinError::Fetch)?;
+    let cluster = with_configured_urls(cluster, initial);
+    let local_urls = initial.members().get(&config.name);
     let others: Vec<&Member> = cluster
         .members
         .iter()
-        .filter(|member| !own.is_some_and(|own| own.iter().all(|url| member.peer_urls.contains(&url.to_string()))))
+        .filter(|member| {
+            !local_urls
+                .is_some_and(|local_urls| local_urls.iter().all(|url| member.peer_urls.contains(&url.to_string())))
+        })
         .collect();
     check_versions(peers, &others, config.request_timeout()).await?;
     Ok(Some(cluster))
 }
 
-async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> Result<RemoteCluster, &'static str> {
+async fn fetch(
+    peers: &Peers,
+    urls: &[String],
+    timeout: Duration,
+    log_errors: bool,
+) -> Result<RemoteCluster, &'static str> {
     for url in urls {
-        match peers.members(url, limit).await {
+        match peers.members(url, timeout).await {
             Ok(cluster) if cluster.members.is_empty() => {
                 return Err("failed to get raft cluster member(s) from the given URLs");
             }
             Ok(cluster) => return Ok(cluster),
-            Err(error) if tell => {
+            Err(error) if log_errors => {
                 let address = format!("{url}/members");
                 let message = match error {
                     CallError::Answer(_) => "failed to unmarshal cluster response",
@@ -84,8 +95,9 @@ async fn fetch(peers: &Peers, urls: &[String], limit: Duration, tell: bool) -> R
     Err("could not retrieve cluster information from the given URLs")
 }
 
-/// Bootstrap compares URLs as texts: where names resolve to what the flag says, they are written as the flag has them.
-fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
+/// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because bootstrap compares
+/// URLs as text.
+fn with_configured_urls(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
     let deadline = Instant::now() + config::RESOLVE_DEADLINE;
     let mut members = cluster.members;
     for member in &mut members {
@@ -99,24 +111,24 @@ fn named_as_configured(cluster: RemoteCluster, initial: &InitialCluster) -> Exis
     }
 }
 
-/// How long members may take to say whether a downgrade goes on: they ask the quorum, and may have none.
-const DOWNGRADE_LIMIT: Duration = Duration::from_secs(1);
+/// The timeout of the downgrade query. It is short, because the query needs a quorum that may not exist.
+const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// At least one member's cluster version has to be known, and all known ones to suit.
-async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> Result<(), JoinError> {
-    let own = Version::server_minor();
-    let mut allowed = OLDEST..=own;
-    // Where a majority needs the very member that joins, as when one becomes two, they can't say it.
+/// At least one member must report a cluster version, and all reported versions must be compatible.
+async fn check_versions(peers: &Peers, others: &[&Member], timeout: Duration) -> Result<(), JoinError> {
+    let local = Version::server_minor();
+    let mut allowed = MIN_CLUSTER_VERSION..=local;
+    // Skips the downgrade query if the quorum needs the joining member, as when a cluster grows from one to two.
     let started = others.iter().filter(|member| member.is_started()).count();
-    let can_answer = started > others.len().div_ceil(2);
-    let quick = limit.min(DOWNGRADE_LIMIT);
-    for member in others.iter().filter(|_| can_answer) {
-        // While a downgrade goes on, only a member of the version to come may join.
+    let has_quorum = started > others.len().div_ceil(2);
+    let downgrade_timeout = timeout.min(DOWNGRADE_TIMEOUT);
+    for member in others.iter().filter(|_| has_quorum) {
+        // During a downgrade, only a member of the target version may join.
         if let Some(is_enabled) =
-            first_answer(member, |url| async move { peers.downgrade_enabled(&url, quick).await }).await
+            first_response(member, |url| async move { peers.downgrade_enabled(&url, downgrade_timeout).await }).await
         {
             if is_enabled {
-                let next = Version::new(own.major, own.minor + 1, 0);
+                let next = Version::new(local.major, local.minor + 1, 0);
                 allowed = next..=next;
             }
             break;
@@ -125,7 +137,7 @@ async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> R
     let mut known = false;
     for member in others {
         let Some(RemoteVersions { server, cluster }) =
-            first_answer(member, |url| async move { peers.version(&url, limit).await }).await
+            first_response(member, |url| async move { peers.version(&url, timeout).await }).await
         else {
             log::warn("failed to get version of remote peer", &[id_field(member.id())]);
             continue;
@@ -137,7 +149,7 @@ async fn check_versions(peers: &Peers, others: &[&Member], limit: Duration) -> R
             );
             continue;
         };
-        if !allowed.contains(&version.whole_minor()) {
+        if !allowed.contains(&version.without_patch()) {
             log::warn(
                 "cluster version of remote member is not compatible",
                 &[
@@ -159,14 +171,14 @@ fn id_field(id: MemberId) -> log::Field<'static> {
     field("remote-member-id", id.to_string())
 }
 
-/// The first answer that one of the member's URLs gives.
-async fn first_answer<T, F>(member: &Member, ask: impl Fn(String) -> F) -> Option<T>
+/// Tries the member's peer URLs in turn, and returns the first successful response.
+async fn first_response<T, F>(member: &Member, request: impl Fn(String) -> F) -> Option<T>
 where
     F: Future<Output = Result<T, CallError>>,
 {
     for url in &member.peer_urls {
-        match ask(url.clone()).await {
-            Ok(answer) => return Some(answer),
+        match request(url.clone()).await {
+            Ok(response) => return Some(response),
             Err(error) => log::warn("failed to reach the peer URL", &[field("address", url), error_field(&error)]),
         }
     }

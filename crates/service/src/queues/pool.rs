@@ -1,8 +1,7 @@
-//! Threads for work that takes its time, so that no thread that serves connections does it: a fixed number, and a turn
-//! for every client.
+//! Fixed-size thread pools for slow work, which must not run on a connection thread.
 //!
-//! Whoever asks for much waits for itself: clients with work here take turns, however much each has brought. Work whose
-//! client has gone is not begun.
+//! Clients are served round-robin, so a client with many tasks delays mostly itself. A task whose caller was cancelled
+//! is skipped.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,67 +13,71 @@ use tokio::sync::oneshot;
 
 use super::spawn;
 
-/// Pieces of work that one client may have waiting in a pool; more are refused.
-pub const MOST_WAITING: usize = 4096;
+pub use crate::deprecated::threads_pool::*;
 
-/// How nice (0 to 19) these threads are to those that serve connections and write: a burst of long reads must not be
-/// felt in every put. Not more: on a busy machine those who wait for them would wait for everybody.
-const GIVES_WAY: i32 = 5;
+/// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
+pub const MAX_QUEUED_PER_CLIENT: usize = 4096;
 
-/// Who takes turns with whom.
+/// The nice value (0 to 19) of low-priority pools, so that a burst of large reads does not delay puts. A higher value
+/// would starve those reads on a busy host.
+const NICENESS: i32 = 5;
+
+/// The unit of fair scheduling in a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Client {
-    /// An HTTP/2 connection, by its place in memory.
+    /// An HTTP/2 connection, identified by its address in memory.
     Connection(usize),
-    /// A connection of the gateway, by its other end; `None` where that has no address.
+    /// A JSON gateway connection, identified by its remote address if it has one.
     Gateway(Option<SocketAddr>),
+    /// This member's own work, including requests from its peers.
     Itself,
 }
 
 impl Client {
-    /// Whether answers go out as their client takes them, and not in another form made of the whole.
-    pub fn reads_frames(self) -> bool {
+    /// Whether a response can be encoded in chunks as the client reads. The JSON gateway needs the complete response to
+    /// convert it.
+    pub fn supports_chunked_responses(self) -> bool {
         matches!(self, Client::Connection(_))
     }
 }
 
-type Work = Box<dyn FnOnce() + Send>;
+type Task = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
-    waiting: HashMap<Client, VecDeque<Work>>,
-    /// Each client of `waiting` once; the first is next.
-    turns: VecDeque<Client>,
-    /// The second halves of work whose first is done: what lies between them should not pile up.
-    halves: VecDeque<Work>,
+    waiting: HashMap<Client, VecDeque<Task>>,
+    /// Each client of `waiting` appears once. The front one is served next.
+    round_robin: VecDeque<Client>,
+    /// Tasks from [`Pool::finish`]. They run first, so that intermediate results do not accumulate.
+    continuations: VecDeque<Task>,
     closed: bool,
 }
 
 impl Queue {
-    /// Whether there was room.
-    fn push(&mut self, client: Client, work: Work) -> bool {
-        let own = self.waiting.entry(client).or_default();
-        if own.len() >= MOST_WAITING {
+    /// Returns false if the client's queue is full.
+    fn push(&mut self, client: Client, work: Task) -> bool {
+        let client_queue = self.waiting.entry(client).or_default();
+        if client_queue.len() >= MAX_QUEUED_PER_CLIENT {
             return false;
         }
-        if own.is_empty() {
-            self.turns.push_back(client);
+        if client_queue.is_empty() {
+            self.round_robin.push_back(client);
         }
-        own.push_back(work);
+        client_queue.push_back(work);
         true
     }
 
-    fn pop(&mut self) -> Option<Work> {
-        if let Some(half) = self.halves.pop_front() {
-            return Some(half);
+    fn pop(&mut self) -> Option<Task> {
+        if let Some(continuation) = self.continuations.pop_front() {
+            return Some(continuation);
         }
-        let client = self.turns.pop_front()?;
-        let own = self.waiting.get_mut(&client)?;
-        let work = own.pop_front();
-        if own.is_empty() {
+        let client = self.round_robin.pop_front()?;
+        let client_queue = self.waiting.get_mut(&client)?;
+        let work = client_queue.pop_front();
+        if client_queue.is_empty() {
             self.waiting.remove(&client);
         } else {
-            self.turns.push_back(client);
+            self.round_robin.push_back(client);
         }
         work
     }
@@ -103,16 +106,16 @@ impl Drop for CloseOnDrop {
 }
 
 impl Pool {
-    /// Starts `threads` threads, called `name-N`. If they give way, then to all that a busy machine runs: not where
-    /// somebody waits for a moment's work.
-    pub fn start(name: &str, threads: usize, gives_way: bool) -> Pool {
+    /// Starts `threads` threads, named `name-N`. Low-priority threads yield to every other process on a busy host, so
+    /// they do not suit short tasks that a caller waits for.
+    pub fn start(name: &str, threads: usize, low_priority: bool) -> Pool {
         let shared = Arc::new(Shared::default());
         for number in 0..threads {
             let shared = shared.clone();
             spawn(&format!("{name}-{number}"), move || {
-                if gives_way {
-                    // Refused by no system that we know of; and if it is, the work is done all the same.
-                    let _ = rustix::process::setpriority_process(None, GIVES_WAY);
+                if low_priority {
+                    // Best effort: the pool also works at normal priority.
+                    let _ = rustix::process::setpriority_process(None, NICENESS);
                 }
                 loop {
                     let mut queue = shared.queue.lock();
@@ -132,22 +135,22 @@ impl Pool {
         Pool { shared, _open }
     }
 
-    /// Does the rest of something that [`Pool::run`] has begun, as soon as a thread is free.
+    /// Runs the second stage of work that [`Pool::run`] began, ahead of all clients' queues.
     pub async fn finish(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
         let (sender, done) = oneshot::channel();
         let work = move || {
             work();
             let _ = sender.send(());
         };
-        self.shared.queue.lock().halves.push_back(Box::new(work));
+        self.shared.queue.lock().continuations.push_back(Box::new(work));
         self.shared.wake.notify_one();
         done.await.map_err(|_| Error::Stopped.into())
     }
 
-    /// Has the work done when the client's turn comes.
+    /// Runs `work` in the client's turn. Dropping the future before then skips it.
     ///
     /// # Errors
-    /// `etcdserver: too many requests` when too much of this client's waits already.
+    /// `etcdserver: too many requests` if the client's queue is full.
     pub async fn run<T: Send + 'static>(
         &self,
         client: Client,
@@ -167,16 +170,16 @@ impl Pool {
     }
 }
 
-/// Threads for what the handlers must not do themselves: the connections of a network thread would wait for it.
+/// The pools for work that would block all connections of a connection thread.
 #[derive(Clone)]
 pub struct Pools {
-    /// Reads that visit or bring much, piece by piece.
+    /// Reads that visit many keys or return many bytes, one chunk per task.
     pub reads: Pool,
-    /// Reads that visit more keys than a page has.
+    /// Reads that visit more keys than Kubernetes' largest page.
     pub exports: Pool,
-    /// What goes through all data at once.
+    /// Scans of all data, such as hashes.
     pub scans: Pool,
-    /// Passwords, which take long to hash on purpose.
+    /// bcrypt, which is slow by design.
     pub passwords: Pool,
 }
 
@@ -187,7 +190,7 @@ impl Pools {
             reads: Pool::start("read", cores.max(2), true),
             exports: Pool::start("export", cores.div_ceil(2).max(2), true),
             scans: Pool::start("scan", 1, true),
-            // Half of the cores at most is all the care that others need.
+            // Normal priority: using at most half of the cores protects other work enough.
             passwords: Pool::start("password", cores.div_ceil(2), false),
         }
     }
@@ -200,56 +203,56 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
     fn poll<T>(future: &mut std::pin::Pin<Box<impl Future<Output = T>>>) -> Poll<T> {
         future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
 
-    /// One client brings much, another a little later: they take turns. What nobody waits for any more is left out.
+    /// A client with few tasks alternates with one that queued many before it. A cancelled task is skipped.
     #[test]
-    fn clients_take_turns() {
+    fn clients_are_served_round_robin() {
         let pool = Pool::start("test", 1, false);
         let (open, gate) = mpsc::channel::<()>();
-        let (note, notes) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
         assert!(poll(&mut first).is_pending());
-        let ask = |client: usize, number: usize| {
-            let note = note.clone();
-            let mut asked = Box::pin(pool.run(Client::Connection(client), move || note.send((client, number))));
-            assert!(poll(&mut asked).is_pending());
-            asked
+        let submit = |client: usize, number: usize| {
+            let sender = sender.clone();
+            let mut task = Box::pin(pool.run(Client::Connection(client), move || sender.send((client, number))));
+            assert!(poll(&mut task).is_pending());
+            task
         };
-        let mut greedy: Vec<_> = (0..5).map(|number| ask(1, number)).collect();
-        let modest: Vec<_> = (0..2).map(|number| ask(2, number)).collect();
+        let mut greedy: Vec<_> = (0..5).map(|number| submit(1, number)).collect();
+        let modest: Vec<_> = (0..2).map(|number| submit(2, number)).collect();
         drop(greedy.remove(1));
         open.send(()).unwrap();
-        let order: Vec<_> = (0..6).map(|_| notes.recv_timeout(LIMIT).unwrap()).collect();
+        let order: Vec<_> = (0..6).map(|_| receiver.recv_timeout(TIMEOUT).unwrap()).collect();
         assert_eq!(order, [(1, 0), (2, 0), (2, 1), (1, 2), (1, 3), (1, 4)]);
         drop((greedy, modest));
     }
 
     #[test]
-    fn what_is_begun_is_finished_first() {
+    fn continuations_run_before_new_tasks() {
         let pool = Pool::start("test", 1, false);
         let (open, gate) = mpsc::channel::<()>();
-        let (note, notes) = mpsc::channel();
-        let told = |what| {
-            let note = note.clone();
-            move || note.send(what).expect("the test ended")
+        let (sender, receiver) = mpsc::channel();
+        let report = |name| {
+            let sender = sender.clone();
+            move || sender.send(name).expect("the test ended")
         };
         let mut first = Box::pin(pool.run(Client::Itself, move || gate.recv()));
-        let mut next = Box::pin(pool.run(Client::Itself, told("next")));
-        let mut rest = Box::pin(pool.finish(told("rest")));
+        let mut next = Box::pin(pool.run(Client::Itself, report("next")));
+        let mut rest = Box::pin(pool.finish(report("rest")));
         assert!(poll(&mut first).is_pending() && poll(&mut next).is_pending() && poll(&mut rest).is_pending());
         open.send(()).unwrap();
-        assert_eq!([(); 2].map(|()| notes.recv_timeout(LIMIT).unwrap()), ["rest", "next"]);
+        assert_eq!([(); 2].map(|()| receiver.recv_timeout(TIMEOUT).unwrap()), ["rest", "next"]);
     }
 
     #[test]
-    fn too_much_of_one_client_is_refused() {
+    fn a_full_queue_rejects_only_its_client() {
         let pool = Pool::start("test", 0, false);
-        let mut waiting: Vec<_> = (0..MOST_WAITING)
+        let mut waiting: Vec<_> = (0..MAX_QUEUED_PER_CLIENT)
             .map(|_| Box::pin(pool.run(Client::Connection(1), || ())))
             .collect();
         assert!(waiting.iter_mut().all(|work| poll(work).is_pending()));

@@ -23,7 +23,7 @@ struct Mailbox {
 }
 
 enum Wakeup {
-    Answer(oneshot::Sender<Result<Response, Status>>, Result<Response, Status>),
+    Proposal(oneshot::Sender<Result<Response, Status>>, Result<Response, Status>),
     Read(oneshot::Sender<()>),
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Waiter<T> {
 }
 
 impl<T> Waiter<T> {
-    /// For a task of this thread.
+    /// Creates a waiter for a task of the calling thread.
     pub(crate) fn new() -> (Waiter<T>, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
         let mailbox = MAILBOX.with(|mailbox| mailbox.get().cloned());
@@ -47,16 +47,16 @@ impl<T> Waiter<T> {
     }
 }
 
-/// Runs on each thread with many waiting tasks.
+/// Delivers the results in this thread's mailbox. Each connection thread runs it as a task.
 pub async fn deliver_wakeups() {
     let mailbox = MAILBOX.with(|mailbox| mailbox.get_or_init(Arc::default).clone());
     loop {
         mailbox.filled.notified().await;
         let results = std::mem::take(&mut *mailbox.results.lock());
         for result in results {
-            // The caller may have gone.
+            // The caller may have been cancelled.
             match result {
-                Wakeup::Answer(waiter, answer) => drop(waiter.send(answer)),
+                Wakeup::Proposal(waiter, outcome) => drop(waiter.send(outcome)),
                 Wakeup::Read(waiter) => drop(waiter.send(())),
             }
         }
@@ -70,10 +70,14 @@ pub(crate) struct Wakeups {
 }
 
 impl Wakeups {
-    pub(crate) fn answer(&mut self, mut waiter: Waiter<Result<Response, Status>>, answer: Result<Response, Status>) {
+    pub(crate) fn proposal(
+        &mut self,
+        mut waiter: Waiter<Result<Response, Status>>,
+        proposal: Result<Response, Status>,
+    ) {
         match waiter.mailbox.take() {
-            Some(mailbox) => self.push(mailbox, Wakeup::Answer(waiter.sender, answer)),
-            None => waiter.wake(answer),
+            Some(mailbox) => self.push(mailbox, Wakeup::Proposal(waiter.sender, proposal)),
+            None => waiter.wake(proposal),
         }
     }
 
@@ -93,7 +97,7 @@ impl Wakeups {
         self.unnotified.extend(is_first.then_some(mailbox));
     }
 
-    /// Ends the batch.
+    /// Ends the batch, and wakes each receiving thread once.
     pub(crate) fn flush(&mut self) {
         self.unnotified.drain(..).for_each(|mailbox| mailbox.filled.notify_one());
     }
@@ -109,9 +113,9 @@ mod tests {
         tokio::task::yield_now().await;
         let (waiters, receivers): (Vec<_>, Vec<_>) = (0..100).map(|_| Waiter::<()>::new()).unzip();
         // A thread without a mailbox is woken directly.
-        let (apart, mut woken) = std::thread::spawn(Waiter::<()>::new).join().expect("a thread");
+        let (without_mailbox, mut woken) = std::thread::spawn(Waiter::<()>::new).join().expect("a thread");
         let mut wakeups = Wakeups::default();
-        wakeups.read(apart);
+        wakeups.read(without_mailbox);
         assert_eq!(woken.try_recv(), Ok(()));
         waiters.into_iter().for_each(|waiter| wakeups.read(waiter));
         assert_eq!(wakeups.unnotified.len(), 1);

@@ -1,4 +1,4 @@
-//! The first chapter of a member's life: its sockets, the others, its data directory.
+//! Startup, step 1: binds the sockets, finds the other members, and opens the data directory.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,23 +8,23 @@ use config::Config;
 use config::discovery;
 use config::startup::Prepared;
 use member::bootstrap::{self, ExistingCluster, OpenError};
-use net::accept::{Listener, Places};
+use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
 use super::RunError;
-use crate::peers::{Dialler, Peers, beside, join};
-use crate::upkeep::corruption;
+use crate::background::corruption;
+use crate::peers::{Dialler, Peers, join, preflight};
 
-/// Listeners, each with the URL that it is for.
+/// Bound listeners, each with its URL.
 pub type Listeners = Vec<(Url, Listener)>;
 
-/// All that a member listens on. Who connects waits until somebody accepts.
+/// All sockets of a member. Connections wait in the listen backlog until the member begins to accept them.
 pub struct Sockets {
     pub peers: Listeners,
     pub clients: Listeners,
-    /// Clients that speak no gRPC.
+    /// `--listen-client-http-urls`, which do not serve gRPC.
     pub http_clients: Listeners,
     pub metrics: Listeners,
 }
@@ -32,16 +32,16 @@ pub struct Sockets {
 impl Sockets {
     pub fn open(config: &Config) -> Result<Sockets, RunError> {
         Ok(Sockets {
-            peers: listeners(&config.listen_peer_urls, config)?,
-            clients: listeners(&config.listen_client_urls, config)?,
-            http_clients: listeners(&config.listen_client_http_urls, config)?,
-            metrics: listeners(&config.listen_metrics_urls, config)?,
+            peers: bind_all(&config.listen_peer_urls, config)?,
+            clients: bind_all(&config.listen_client_urls, config)?,
+            http_clients: bind_all(&config.listen_client_http_urls, config)?,
+            metrics: bind_all(&config.listen_metrics_urls, config)?,
         })
     }
 }
 
-/// One for each address, however many URLs name it.
-fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
+/// Binds each distinct address once, even if several URLs name it.
+fn bind_all(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
     let all = || {
         let clients = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
         clients.chain(&config.listen_peer_urls).chain(&config.listen_metrics_urls)
@@ -57,8 +57,8 @@ fn listeners(urls: &[Url], config: &Config) -> Result<Listeners, RunError> {
         .collect()
 }
 
-/// How many connections there may be.
-pub fn places_for_connections() -> Result<Places, RunError> {
+/// Logs the sizing for this host, and derives the connection limit from the file descriptor limit.
+pub fn connection_limiter() -> Result<ConnectionLimiter, RunError> {
     log::info(
         "sized for this host",
         &[
@@ -68,12 +68,12 @@ pub fn places_for_connections() -> Result<Places, RunError> {
             field("write-queue-bytes", host::memory_budget(member::limits::WRITE_BUDGET_BYTES)),
         ],
     );
-    host::connection_limit().map(Places::new).map_err(RunError::FileLimit)
+    host::connection_limit().map(ConnectionLimiter::new).map_err(RunError::FileLimit)
 }
 
-/// What a member knows once its data directory is open.
+/// A member whose data directory is open.
 pub struct Opened {
-    /// With the cluster that was discovered, if it was to be.
+    /// Includes the initial cluster from discovery, if that is configured.
     pub prepared: Prepared,
     pub disk: DynDisk,
     pub clock: OsClock,
@@ -81,7 +81,8 @@ pub struct Opened {
     pub member: bootstrap::Opened,
 }
 
-/// Finds the others, if they are to be found, and opens the data directory.
+/// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
+/// corruption check if it is enabled.
 pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
@@ -91,12 +92,12 @@ pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     } else {
         Arc::new(OsDisk::default())
     };
-    let (tls_of_peers, trust) = prepared.tls.dialling.clone();
-    let peers = Peers::new(Dialler::new(tls_of_peers, trust).from_address(config.member_local_address()));
+    let (peer_tls, trust) = prepared.tls.dialling.clone();
+    let peers = Peers::new(Dialler::new(peer_tls, trust).from_address(config.member_local_address()));
     let existing = if prepared.member_initialized {
         None
     } else {
-        join::ask(config, &prepared.initial_cluster, &peers).await?
+        join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
     let member = open_directory(&disk, &prepared, existing, &clock, &peers).await?;
     if prepared.member_initialized && config.feature_gates.is_on("InitialCorruptCheck") {
@@ -120,32 +121,32 @@ async fn open_directory(
     clock: &OsClock,
     peers: &Peers,
 ) -> Result<bootstrap::Opened, RunError> {
-    const POLL: Duration = Duration::from_millis(50);
-    /// A member that is started again may have to wait for itself to end.
-    const NOTICE: Duration = Duration::from_secs(1);
+    const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+    /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
+    const LOCK_WARNING_DELAY: Duration = Duration::from_secs(1);
     let unix_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64);
-    let mut noticed = false;
+    let mut warned = false;
     let mut config = member_config(prepared, existing);
     loop {
         match bootstrap::open(disk, &config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
-                if !noticed && clock.now() > NOTICE {
-                    noticed = true;
+                if !warned && clock.now() > LOCK_WARNING_DELAY {
+                    warned = true;
                     let holder = world::os::holder(&path).unwrap_or_default();
                     log::warn(
                         "db file is flocked by another process, or taking too long",
                         &[field("path", path.display().to_string()), field("holder", holder)],
                     );
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
             Err(OpenError::Others(cluster, others)) => {
-                // Long enough for those that have just lost this member to elect another leader.
-                let limit = Duration::from_secs(1) + 3 * prepared.config.election();
-                let given_up = beside::check_given_up(peers, cluster, &others, limit).await;
-                given_up.map_err(RunError::Peers)?;
+                // Long enough for the others to elect a new leader if they have just lost this member.
+                let timeout = Duration::from_secs(1) + 3 * prepared.config.election();
+                let checked = preflight::check_others_have_no_leader(peers, cluster, &others, timeout).await;
+                checked.map_err(RunError::Peers)?;
                 config.others_given_up = true;
             }
             other => return Ok(other?),

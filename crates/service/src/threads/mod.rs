@@ -13,7 +13,7 @@ mod heartbeats;
 mod log;
 mod raft;
 mod record;
-mod times;
+mod timing;
 mod wal_read;
 
 use std::sync::Arc;
@@ -34,16 +34,16 @@ use world::DynDisk;
 use self::apply::{ApplyMachine, Outputs};
 use self::chores::chores;
 use self::commit::CommitThread;
-use self::compact::{Upcoming, compact};
+use self::compact::{CompactionQueue, compact};
 use self::heartbeats::Heartbeats;
-use self::log::{Gathered, LogMachine};
+use self::log::{LogMachine, PendingWrite};
 use self::raft::RaftMachine;
 use crate::backup::WalHold;
 use crate::node::Node;
 use crate::queues::{Combiner, LogCommand, Machine, Tick, Wakeups, spawn};
-use crate::report::applied::Told;
+use crate::report::applied::ApplyReporter;
 
-pub(crate) use self::apply::apply_at_once;
+pub(crate) use self::apply::step_and_apply_inline;
 pub use crate::queues::{Client, CommitCommand, Pool, Pools, Queues, RaftCommand, deliver_wakeups, pool};
 
 /// How long a shutdown waits for each of the WAL, the applier and the database.
@@ -54,7 +54,7 @@ pub async fn hand_out() {
     deliver_wakeups().await;
 }
 
-/// The machines, as bootstrap made them.
+/// The state machines from bootstrap. Each moves to its own thread.
 pub struct Machines {
     pub replicator: Replicator,
     pub applier: Applier,
@@ -64,7 +64,7 @@ pub struct Machines {
     pub unfinished_compaction: Option<mvcc::CompactJob>,
 }
 
-/// What the threads are told.
+/// The settings of the member's threads.
 #[derive(Clone)]
 pub struct Settings {
     pub disk: DynDisk,
@@ -72,28 +72,28 @@ pub struct Settings {
     pub snap_dir: std::path::PathBuf,
     pub max_wals: usize,
     pub max_snapshots: usize,
-    /// What a backup still needs of the log.
+    /// Keeps the WAL segments that the backup still needs. `None` without `--backup-to`.
     pub backup: Option<Arc<WalHold>>,
     pub tick: Duration,
     pub batch_interval: Duration,
     /// An interval with little to commit may be skipped.
     pub paces_commits: bool,
     pub compaction_pause: Duration,
-    /// Give free space of the database back without being asked.
+    /// `--auto-defrag`.
     pub auto_defrag: bool,
 }
 
 /// The running threads.
 pub struct Threads {
     node: Arc<Node>,
-    compactions: Arc<Upcoming>,
+    compactions: Arc<CompactionQueue>,
     applier_running: Receiver<()>,
     ready: tokio::sync::watch::Receiver<bool>,
     clean_stop: CleanStop,
     _recording: Sender<()>,
 }
 
-/// Ends the process: what was to be made durable may not be.
+/// Exits the process, because the state on disk or in memory can no longer be trusted.
 fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
     telemetry::log::fatal(message, &[field("error", error.to_string())]);
 }
@@ -105,13 +105,13 @@ fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machin
 /// Starts the thread that sends events to many watchers, so that the applier does not wait for them.
 fn spawn_watch(hub: Arc<mvcc::watch::WatchHub>) -> Sender<()> {
     let (wake, woken) = bounded(1);
-    spawn("watch", move || woken.iter().for_each(|()| hub.pump()));
+    spawn("watch", move || woken.iter().for_each(|()| hub.dispatch()));
     wake
 }
 
 /// Starts all threads.
 pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
-    let compactions = Arc::new(Upcoming::default());
+    let compactions = Arc::new(CompactionQueue::default());
     let (chore_sender, chore_receiver) = unbounded();
     let (ready_sender, ready) = tokio::sync::watch::channel(false);
     let (_running, applier_running) = bounded(0);
@@ -120,7 +120,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         node.begin_compaction();
         compactions.add(unfinished);
     }
-    machines.applier.observe(Box::new(Told::new(&node)));
+    machines.applier.observe(Box::new(ApplyReporter::new(&node)));
 
     let raft_machine = RaftMachine {
         node: node.clone(),
@@ -147,8 +147,8 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         chores: chore_sender,
         disk: settings.disk.clone(),
         snap_dir: settings.snap_dir.clone(),
-        gathered: Gathered::default(),
-        writing: Duration::ZERO,
+        pending: PendingWrite::default(),
+        write_time: Duration::ZERO,
     };
     spawn_driver("log", queues.log.clone(), log_machine, None);
 
@@ -164,7 +164,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
             watch: spawn_watch(node.store().watch_hub().clone()),
             ready: ready_sender,
             wakeups: Wakeups::default(),
-            has_answered: false,
+            has_responded: false,
             _running,
         },
     };
@@ -183,8 +183,8 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         settings: settings.clone(),
     };
     spawn("commit", move || commit_thread.run(&commit_receiver));
-    let (compacting, upcoming, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
-    spawn("compact", move || compact(&compacting, &upcoming, pause));
+    let (compacting, compaction_queue, pause) = (node.clone(), compactions.clone(), settings.compaction_pause);
+    spawn("compact", move || compact(&compacting, &compaction_queue, pause));
     let clean_stop = CleanStop::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("chores", move || chores(&chore_receiver, &queues.log, &settings));
     Threads {

@@ -1,4 +1,4 @@
-//! Sends spans to the collector, many at a time.
+//! Exports spans to the OpenTelemetry collector in batches.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout_at};
 use super::otlp::{ExportTraceServiceRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
-/// A batch is sent when it has so many spans, or is so old.
-const BATCH: usize = 512;
-const BATCH_AGE: Duration = Duration::from_secs(5);
+/// A batch is sent when it reaches this size or [`MAX_BATCH_AGE`].
+const MAX_BATCH_SPANS: usize = 512;
+const MAX_BATCH_AGE: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where spans go, and as whose.
+/// The connection to the collector, and the resource attributes that identify this member.
 pub struct Collector {
     address: String,
     client: Option<Client>,
@@ -70,16 +70,16 @@ impl Collector {
     }
 }
 
-/// Sends until `stop`, and then what is left.
-pub async fn run(collector: Collector, mut waiting: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
+/// Exports batches until `stop`, and then flushes the queue.
+pub async fn run(collector: Collector, mut queue: mpsc::Receiver<Span>, mut stop: watch::Receiver<bool>) {
     loop {
         let mut batch = Vec::new();
         let stopped = tokio::select! {
-            () = gather(&mut waiting, &mut batch) => false,
+            () = fill_batch(&mut queue, &mut batch) => false,
             _ = stop.wait_for(|stop| *stop) => true,
         };
-        while batch.len() < BATCH
-            && let Ok(span) = waiting.try_recv()
+        while batch.len() < MAX_BATCH_SPANS
+            && let Ok(span) = queue.try_recv()
         {
             batch.push(span);
         }
@@ -91,15 +91,15 @@ pub async fn run(collector: Collector, mut waiting: mpsc::Receiver<Span>, mut st
     }
 }
 
-async fn gather(waiting: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
+async fn fill_batch(queue: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     // The sender lives as long as the member.
-    let Some(first) = waiting.recv().await else {
+    let Some(first) = queue.recv().await else {
         return std::future::pending().await;
     };
     batch.push(first);
-    let deadline = Instant::now() + BATCH_AGE;
-    while batch.len() < BATCH
-        && let Ok(Some(span)) = timeout_at(deadline, waiting.recv()).await
+    let deadline = Instant::now() + MAX_BATCH_AGE;
+    while batch.len() < MAX_BATCH_SPANS
+        && let Ok(Some(span)) = timeout_at(deadline, queue.recv()).await
     {
         batch.push(span);
     }

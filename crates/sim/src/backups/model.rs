@@ -1,19 +1,19 @@
-//! A cluster's committed log, its database and its wall clock: the truth that restores are compared with.
+//! A cluster's committed Raft log, database and wall clock: the reference that restores are compared with.
 
 use std::path::Path;
 
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestHeader};
 use api::pb::raftpb::Entry;
 use backup::uploader::Position;
-use member::bootstrap::at_rest::AtRest;
+use member::bootstrap::offline::OfflineApplier;
 use member::propose::{Body, wrap};
 use prost::Message;
 use world::sim::SimDisk;
 
 use super::Millis;
-use crate::cluster::Chance;
+use crate::cluster::SimRng;
 
-const BEGAN_UNIX_MS: i64 = 1_700_000_000_000;
+const START_UNIX_MS: i64 = 1_700_000_000_000;
 
 #[derive(Clone)]
 pub struct Committed {
@@ -26,23 +26,23 @@ pub struct Model {
     pub id: u64,
     /// Equal for a cluster and its copies.
     pub family: usize,
-    /// The clusters that wrote the history which this one was restored from.
+    /// The clusters that wrote the history that this one was restored from, and earlier restores of those clusters.
     pub ancestors: Vec<usize>,
     /// The position before the first entry.
     pub base: Position,
     pub log: Vec<Committed>,
-    /// From when each offset of the wall clock applies.
+    /// The wall clock's offsets in milliseconds, each with the time from which it applies.
     pub offsets: Vec<(Millis, i64)>,
     term: u64,
-    database: AtRest,
+    database: OfflineApplier,
 }
 
 impl Model {
-    /// A cluster that starts on this database, or on an empty one.
+    /// Creates a cluster from a database image, or with an empty database.
     pub fn new(id: u64, family: usize, image: Option<&[u8]>) -> Model {
         let (disk, path) = (SimDisk::new(), Path::new("/db"));
         image.inspect(|image| disk.install_file(path, image).expect("a healthy disk"));
-        let database = AtRest::open(&disk.dyn_disk(), path).expect("an intact database");
+        let database = OfflineApplier::open(&disk.dyn_disk(), path).expect("an intact database");
         Model {
             id,
             family,
@@ -98,7 +98,7 @@ impl Model {
             .iter()
             .rfind(|(from, _)| *from <= now)
             .expect("an offset from the start");
-        (BEGAN_UNIX_MS + now as i64 + offset) as u64
+        (START_UNIX_MS + now as i64 + offset) as u64
     }
 
     /// Each time at which the wall clock showed `wall`.
@@ -106,18 +106,18 @@ impl Model {
         let times = self
             .offsets
             .iter()
-            .filter_map(move |(_, offset)| u64::try_from(wall as i64 - BEGAN_UNIX_MS - offset).ok());
+            .filter_map(move |(_, offset)| u64::try_from(wall as i64 - START_UNIX_MS - offset).ok());
         times.filter(move |time| self.wall(*time) == wall)
     }
 
-    /// Commits a request with an ID of its own. A delete of a missing key creates no revision.
-    pub fn write(&mut self, now: Millis, chance: &mut Chance) {
+    /// Commits a random put or delete with a unique request ID. A delete of a missing key creates no revision.
+    pub fn write(&mut self, now: Millis, rng: &mut SimRng) {
         let header = RequestHeader {
-            id: chance.number(),
+            id: rng.next_u64(),
             ..RequestHeader::default()
         };
-        let key = format!("key{}", chance.below(8)).into();
-        let data = if chance.one_in(4) {
+        let key = format!("key{}", rng.below(8)).into();
+        let data = if rng.one_in(4) {
             wrap(
                 &header,
                 Body::DeleteRange,
@@ -160,7 +160,7 @@ impl Model {
         });
     }
 
-    /// The database file at the head.
+    /// The database file after the last committed entry.
     pub fn image(&mut self) -> Vec<u8> {
         self.database.commit().expect("a healthy disk");
         let view = self.database.store().backend().view().committed();

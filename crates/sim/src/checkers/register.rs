@@ -1,26 +1,26 @@
-//! The model of one key of etcd: a register that knows its value and the revision that wrote it.
+//! The sequential model of one etcd key: a register with a value and the revision that wrote it.
 //!
-//! Revisions make it stricter than a register of values alone: writes must take effect in the order of their revisions,
-//! and a read must show the revision of the write whose value it shows.
+//! Revisions make it stricter than a plain register. Writes must take effect in revision order, and a read must report
+//! the revision of the write whose value it returns.
 
 use super::search::Model;
-use super::{Action, Answer, Expect, Revision, Seen, Value};
+use super::{Action, Expect, KeyResponse, Revision, Seen, Value};
 
-/// An action with its answer; `None`: nobody knows what was answered.
-pub type Input = (Action, Option<Answer>);
+/// An action with its response, or `None` if the outcome is unknown.
+pub type Input = (Action, Option<KeyResponse>);
 
 /// A key between two operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
     pub value: Option<Value>,
-    /// The revision that wrote the value; `None` while nobody was told.
+    /// The revision that wrote the value, or `None` if no response has reported it yet.
     pub mod_revision: Option<Revision>,
-    /// The highest revision of this key that anybody was told.
+    /// The highest revision of this key that any response has reported.
     pub floor: Revision,
 }
 
-/// The model. It knows the revisions of all acknowledged writes of the key, so that an order that skips one ends at
-/// once.
+/// The model. It holds the revisions of the key's acknowledged writes, so that it rejects an order as soon as that
+/// skips one.
 #[derive(Clone, Debug, Default)]
 pub struct Register {
     revisions: Vec<Revision>,
@@ -32,7 +32,8 @@ impl Register {
         Register { revisions }
     }
 
-    /// Whether a revision may follow one: no acknowledged write lies between them.
+    /// Whether `revision` can be the next one after `floor`: it is greater, and no acknowledged write lies between
+    /// them.
     fn follows(&self, floor: Revision, revision: Revision) -> bool {
         let next = self.revisions.partition_point(|known| *known <= floor);
         revision > floor && self.revisions.get(next).is_none_or(|next| revision <= *next)
@@ -43,35 +44,35 @@ impl Model for Register {
     type Input = Input;
     type State = State;
 
-    /// No key, at no revision.
+    /// The key is absent.
     fn start(&self) -> State {
         State::default()
     }
 
-    fn step(&self, state: &State, (action, answer): &Input) -> Option<State> {
-        match (*action, *answer) {
+    fn step(&self, state: &State, (action, response): &Input) -> Option<State> {
+        match (*action, *response) {
             (Action::Put(value), None) => Some(state.written(value)),
-            (Action::Put(value), Some(Answer::Put { revision })) => state.written_at(self, value, revision),
+            (Action::Put(value), Some(KeyResponse::Put { revision })) => state.written_at(self, value, revision),
 
             (Action::Get, None) => Some(state.clone()),
-            (Action::Get, Some(Answer::Got { seen, .. })) => state.shown(self, seen),
+            (Action::Get, Some(KeyResponse::Got { seen, .. })) => state.observed(self, seen),
 
             (Action::Delete, None) => Some(state.deleted()),
-            (Action::Delete, Some(Answer::Deleted { seen: None, .. })) => state.shown(self, None),
-            (Action::Delete, Some(Answer::Deleted { seen, revision })) => {
-                state.shown(self, seen)?.deleted_at(self, revision)
+            (Action::Delete, Some(KeyResponse::Deleted { seen: None, .. })) => state.observed(self, None),
+            (Action::Delete, Some(KeyResponse::Deleted { seen, revision })) => {
+                state.observed(self, seen)?.deleted_at(self, revision)
             }
 
-            // If it did not swap, it changed nothing: that is the same as not taking it.
+            // A swap that failed changed nothing, which is the same as leaving it out of the order.
             (Action::Swap { expect, value }, None) => Some(state.expected(self, expect)?.written(value)),
-            (Action::Swap { expect, value }, Some(Answer::Swapped { revision })) => {
+            (Action::Swap { expect, value }, Some(KeyResponse::Swapped { revision })) => {
                 state.expected(self, expect)?.written_at(self, value, revision)
             }
-            (Action::Swap { expect, .. }, Some(Answer::NotSwapped { seen, .. })) => {
-                let shown = state.shown(self, seen)?;
-                shown.expected(self, expect).is_none().then_some(shown)
+            (Action::Swap { expect, .. }, Some(KeyResponse::NotSwapped { seen, .. })) => {
+                let observed = state.observed(self, seen)?;
+                observed.expected(self, expect).is_none().then_some(observed)
             }
-            // An answer to another question.
+            // The response is of another kind than the action.
             _ => None,
         }
     }
@@ -86,8 +87,8 @@ impl State {
         }
     }
 
-    fn written_at(&self, key: &Register, value: Value, revision: Revision) -> Option<State> {
-        key.follows(self.floor, revision).then_some(State {
+    fn written_at(&self, register: &Register, value: Value, revision: Revision) -> Option<State> {
+        register.follows(self.floor, revision).then_some(State {
             value: Some(value),
             mod_revision: Some(revision),
             floor: revision,
@@ -102,27 +103,27 @@ impl State {
         }
     }
 
-    fn deleted_at(&self, key: &Register, revision: Revision) -> Option<State> {
-        key.follows(self.floor, revision).then_some(State {
+    fn deleted_at(&self, register: &Register, revision: Revision) -> Option<State> {
+        register.follows(self.floor, revision).then_some(State {
             value: None,
             mod_revision: None,
             floor: revision,
         })
     }
 
-    /// The state, if it can look like this; what the look tells about the revision is known from then on.
-    fn shown(&self, key: &Register, seen: Option<Seen>) -> Option<State> {
+    /// The state, if it is consistent with a read of `seen`. It then knows the mod revision that the read reported.
+    fn observed(&self, register: &Register, seen: Option<Seen>) -> Option<State> {
         let Some(Seen { value, mod_revision }) = seen else {
             return self.value.is_none().then(|| self.clone());
         };
         (self.value == Some(value)).then_some(())?;
-        self.at(key, mod_revision)
+        self.at_revision(register, mod_revision)
     }
 
-    fn at(&self, key: &Register, revision: Revision) -> Option<State> {
+    fn at_revision(&self, register: &Register, revision: Revision) -> Option<State> {
         match self.mod_revision {
             Some(known) => (known == revision).then(|| self.clone()),
-            None => key.follows(self.floor, revision).then(|| State {
+            None => register.follows(self.floor, revision).then(|| State {
                 mod_revision: Some(revision),
                 floor: revision,
                 ..self.clone()
@@ -130,14 +131,14 @@ impl State {
         }
     }
 
-    /// The state, if it can be as a swap demands.
-    fn expected(&self, key: &Register, expect: Expect) -> Option<State> {
+    /// The state, if it can satisfy the swap's condition.
+    fn expected(&self, register: &Register, expect: Expect) -> Option<State> {
         match expect {
             Expect::Value(value) => (self.value == Some(value)).then(|| self.clone()),
             Expect::ModRevision(0) => self.value.is_none().then(|| self.clone()),
             Expect::ModRevision(revision) => {
                 self.value?;
-                self.at(key, revision)
+                self.at_revision(register, revision)
             }
         }
     }

@@ -1,15 +1,16 @@
-//! Every watch shows the history: complete between its first and its last revision, in order, each event once.
+//! Checks that every watch delivers the history between its first and last revision: completely, in order and without
+//! duplicates.
 //!
-//! The history is what the writers were told. An event that no acknowledged write explains must be an unanswered
-//! write's, which then happened exactly once. Versions and create revisions tie each key's events together, so that a
-//! missing event shows even where no writer was answered.
+//! The history consists of the acknowledged writes. Any other event must come from a write with an unknown outcome,
+//! which may take effect only once. Versions and create revisions chain each key's events, so a missing event is
+//! detected even if its write was never acknowledged.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use super::{Action, Key, Operation, Revision, Value};
 
-/// One event. `value`: `None` for a deletion.
+/// A watch event. `value` is `None` for a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Event {
     pub key: Key,
@@ -21,12 +22,12 @@ pub struct Event {
     pub create_revision: Revision,
 }
 
-/// What one watcher was shown, over all its streams, in the order in which it came.
+/// The events that one watcher received over all its streams, in order of arrival.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
-    /// Asked for from this revision on.
+    /// The requested start revision.
     pub first: Revision,
-    /// Everything up to this revision must have come.
+    /// All events up to this revision must have arrived.
     pub last: Revision,
     pub events: Vec<Event>,
 }
@@ -37,99 +38,102 @@ pub enum Fault {
         before: Event,
         after: Event,
     },
+    /// Two events have the same revision.
     Twice(Event),
+    /// The event is older than the start revision.
     Outside(Event),
+    /// The watch lacks the event of this acknowledged write.
     Missing(Operation),
-    /// The write of that revision was another one.
+    /// Another write was acknowledged with the event's revision.
     Different {
         event: Event,
         write: Operation,
     },
-    /// Nobody sent this.
+    /// No client sent this write.
     FromNowhere(Event),
-    /// An unanswered write that happened twice.
+    /// A write with an unknown outcome took effect twice.
     Again {
         first: Event,
         second: Event,
     },
-    /// The event before it in its key's life did not come.
+    /// The key's versions or create revisions show that an event is missing before `after`.
     Torn {
         before: Option<Event>,
         after: Event,
     },
-    /// Another watch was shown this.
+    /// Another watch received this event, and this one did not.
     Withheld(Event),
-    /// Another watch was shown something else at this revision.
+    /// Another watch received a different event for this revision.
     Disagree(Event, Event),
 }
 
-/// The number of the watch and what is wrong with it.
+/// The index of a watch, and its violation.
 pub type WatchFault = (usize, Box<Fault>);
 
-/// What the writers know.
-struct Book<'a> {
+/// The writes of a history, indexed for matching with events.
+struct Writes<'a> {
     acknowledged: HashMap<Revision, &'a Operation>,
-    /// By key and value; a deletion has none.
-    unanswered: HashSet<(Key, Option<Value>)>,
+    /// Writes with an unknown outcome, by key and value. A deletion has no value.
+    unknown: HashSet<(Key, Option<Value>)>,
 }
 
-impl Book<'_> {
-    fn of(operations: &[Operation]) -> Book<'_> {
-        let mut book = Book {
+impl Writes<'_> {
+    fn of(operations: &[Operation]) -> Writes<'_> {
+        let mut writes = Writes {
             acknowledged: HashMap::new(),
-            unanswered: HashSet::new(),
+            unknown: HashSet::new(),
         };
         for operation in operations {
             match (operation.acknowledged(), operation.done, operation.action) {
-                (Some(revision), ..) => drop(book.acknowledged.insert(revision, operation)),
+                (Some(revision), ..) => drop(writes.acknowledged.insert(revision, operation)),
                 (None, None, Action::Put(_) | Action::Swap { .. } | Action::Delete) => {
-                    book.unanswered.insert((operation.key, operation.action.written()));
+                    writes.unknown.insert((operation.key, operation.action.written()));
                 }
                 _ => {}
             }
         }
-        book
+        writes
     }
 }
 
-/// Checks all watches of all keys against the history and each other; gives how many events there were.
+/// Checks watches of all keys against the history and against each other. Returns the number of events.
 ///
 /// # Errors
-/// The first fault.
+/// The first violation.
 pub fn check(operations: &[Operation], watches: &[Watch]) -> Result<usize, WatchFault> {
-    let book = Book::of(operations);
-    let mut shown: HashMap<Revision, Event> = HashMap::new();
+    let writes = Writes::of(operations);
+    let mut delivered: HashMap<Revision, Event> = HashMap::new();
     for (number, watch) in watches.iter().enumerate() {
         let faults = [
             check_order(watch),
-            check_lives(watch),
-            check_content(watch, &book),
-            check_complete(watch, &book),
+            check_generations(watch),
+            check_content(watch, &writes),
+            check_complete(watch, &writes),
         ];
         if let Some(Err(fault)) = faults.into_iter().find(Result::is_err) {
             return Err((number, fault));
         }
         for event in &watch.events {
-            let first = *shown.entry(event.revision).or_insert(*event);
+            let first = *delivered.entry(event.revision).or_insert(*event);
             if first != *event {
                 return Err((number, Box::new(Fault::Disagree(first, *event))));
             }
         }
     }
-    // What one watch was shown is owed to all others that cover its revision.
+    // An event that one watch received must reach every watch that covers its revision.
     for (number, watch) in watches.iter().enumerate() {
-        let has: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
-        let owed = shown
+        let received: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
+        let missing = delivered
             .values()
-            .find(|event| (watch.first..=watch.last).contains(&event.revision) && !has.contains(&event.revision));
-        if let Some(event) = owed {
+            .find(|event| (watch.first..=watch.last).contains(&event.revision) && !received.contains(&event.revision));
+        if let Some(event) = missing {
             return Err((number, Box::new(Fault::Withheld(*event))));
         }
     }
     Ok(watches.iter().map(|watch| watch.events.len()).sum())
 }
 
-/// The writes of a history each change one key, so a revision comes once.
+/// Each write in a history changes one key, so revisions must increase strictly.
 fn check_order(watch: &Watch) -> Result<(), Box<Fault>> {
     if let Some(event) = watch.events.iter().find(|event| event.revision < watch.first) {
         return Err(Box::new(Fault::Outside(*event)));
@@ -148,30 +152,31 @@ fn check_order(watch: &Watch) -> Result<(), Box<Fault>> {
     Ok(())
 }
 
-fn check_lives(watch: &Watch) -> Result<(), Box<Fault>> {
-    let mut lives: HashMap<Key, Event> = HashMap::new();
+fn check_generations(watch: &Watch) -> Result<(), Box<Fault>> {
+    let mut latest: HashMap<Key, Event> = HashMap::new();
     for event in &watch.events {
-        let before = lives.insert(event.key, *event);
+        let before = latest.insert(event.key, *event);
         let follows = match before {
-            // What came before the watch began is not known; a life that began in it is.
+            // The state before the watch is unknown, but a generation that began during the watch must start at version
+            // 1.
             None if event.value.is_none() => true,
             None => event.create_revision < watch.first || event.version == 1,
             Some(before) if event.value.is_none() => before.value.is_some(),
             Some(before) if before.value.is_none() => event.version == 1,
             Some(before) => event.version == before.version + 1 && event.create_revision == before.create_revision,
         };
-        let begins_well = event.version != 1 || event.create_revision == event.revision;
-        if !follows || !begins_well {
+        let is_valid_creation = event.version != 1 || event.create_revision == event.revision;
+        if !follows || !is_valid_creation {
             return Err(Box::new(Fault::Torn { before, after: *event }));
         }
     }
     Ok(())
 }
 
-fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
+fn check_content(watch: &Watch, writes: &Writes) -> Result<(), Box<Fault>> {
     let mut happened: HashMap<(Key, Value), Event> = HashMap::new();
     for event in &watch.events {
-        if let Some(write) = book.acknowledged.get(&event.revision) {
+        if let Some(write) = writes.acknowledged.get(&event.revision) {
             if (write.key, write.action.written()) != (event.key, event.value) {
                 return Err(Box::new(Fault::Different {
                     event: *event,
@@ -180,7 +185,7 @@ fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
             }
             continue;
         }
-        if !book.unanswered.contains(&(event.key, event.value)) {
+        if !writes.unknown.contains(&(event.key, event.value)) {
             return Err(Box::new(Fault::FromNowhere(*event)));
         }
         // Values are unique; deletions are not.
@@ -193,14 +198,14 @@ fn check_content(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
     Ok(())
 }
 
-fn check_complete(watch: &Watch, book: &Book) -> Result<(), Box<Fault>> {
-    let has: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
-    let owed = book
+fn check_complete(watch: &Watch, writes: &Writes) -> Result<(), Box<Fault>> {
+    let received: HashSet<Revision> = watch.events.iter().map(|event| event.revision).collect();
+    let missing = writes
         .acknowledged
         .iter()
         .filter(|(revision, _)| (watch.first..=watch.last).contains(revision));
-    match owed
-        .filter(|(revision, _)| !has.contains(revision))
+    match missing
+        .filter(|(revision, _)| !received.contains(revision))
         .min_by_key(|(revision, _)| **revision)
     {
         Some((_, write)) => Err(Box::new(Fault::Missing(**write))),

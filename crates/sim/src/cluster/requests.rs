@@ -1,4 +1,4 @@
-//! What clients ask a member for, and the answers in the words of the checkers.
+//! The requests and replies between simulated clients and members, and their conversion to the checkers' types.
 
 use api::Status;
 use api::pb::etcdserverpb as pb;
@@ -13,19 +13,19 @@ use mvcc::{MvccError, Store};
 use prost::Message;
 
 use crate::checkers::watches::Event;
-use crate::checkers::{Action, Answer, Expect, Key, Revision, Seen, Value};
+use crate::checkers::{Action, Expect, Key, KeyResponse, Revision, Seen, Value};
 
 /// A request as it arrives at a member.
 #[derive(Clone, Debug)]
 pub enum Request {
     Propose { body: Body, raw: Vec<u8> },
-    Read { what: Op, linearizable: bool },
+    Read { op: Op, linearizable: bool },
     Lease(i64, Query),
 }
 
 impl Request {
-    /// For the story of a run.
-    pub fn title(&self) -> &'static str {
+    /// The trace line for sending this request.
+    pub fn trace_template(&self) -> &'static str {
         match self {
             Request::Propose { body: Body::Put, .. } => "will be asked to put: call {} of client {}",
             Request::Propose {
@@ -43,19 +43,19 @@ impl Request {
     }
 }
 
-/// What a member says to it.
+/// A member's reply to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Reply {
     Applied(Result<Response, Status>),
-    /// A read, and in which life it was answered.
+    /// A read's response, and the number of the incarnation that served it.
     Read(OpResponse, u64),
-    /// The lease lives on for so many seconds.
+    /// The lease's remaining TTL in seconds.
     Renewed(i64),
     /// The lease does not exist.
     NoLease,
     /// The write timed out, and may still be applied.
     Unknown,
-    /// It had no effect and will have none.
+    /// The request was rejected: it had no effect, and never will.
     NotDone,
 }
 
@@ -99,8 +99,8 @@ fn range(key: Key) -> pb::RangeRequest {
     }
 }
 
-/// The request for an action.
-pub fn of_action(key: Key, action: Action) -> Op {
+/// The KV request for an action.
+pub fn action_op(key: Key, action: Action) -> Op {
     match action {
         Action::Get => Op::RequestRange(range(key)),
         Action::Put(value) => Op::RequestPut(put(key, value)),
@@ -113,8 +113,8 @@ pub fn of_action(key: Key, action: Action) -> Op {
     }
 }
 
-/// How an operation reaches a member: what only reads does not go through the log.
-pub fn sent(op: &Op, linearizable: bool) -> Request {
+/// Routes an operation as the server does: writes are proposed, and read-only operations bypass the Raft log.
+pub fn from_op(op: &Op, linearizable: bool) -> Request {
     let propose = |body, raw| Request::Propose { body, raw };
     match op {
         Op::RequestPut(put) => propose(Body::Put, put.encode_to_vec()),
@@ -123,13 +123,13 @@ pub fn sent(op: &Op, linearizable: bool) -> Request {
             propose(Body::Txn, txn.enter(|txn| txn.encode_to_vec()))
         }
         Op::RequestTxn(_) | Op::RequestRange(_) => Request::Read {
-            what: op.clone(),
+            op: op.clone(),
             linearizable,
         },
     }
 }
 
-pub fn op(request: Op) -> pb::RequestOp {
+pub fn request_op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
@@ -147,12 +147,11 @@ fn swap(key: Key, expect: Expect, value: Value) -> pb::TxnRequest {
             target_union: Some(union),
             ..Default::default()
         }],
-        success: vec![op(Op::RequestPut(put(key, value)))],
-        failure: vec![op(Op::RequestRange(range(key)))],
+        success: vec![request_op(Op::RequestPut(put(key, value)))],
+        failure: vec![request_op(Op::RequestRange(range(key)))],
     }
 }
 
-/// Grants a lease.
 pub fn grant(id: i64, ttl: i64) -> Request {
     Request::Propose {
         body: Body::LeaseGrant,
@@ -167,7 +166,7 @@ pub fn revoke(id: i64) -> Request {
     }
 }
 
-/// Has history below a revision deleted; `physical`: answered when it is.
+/// A compaction to `revision`. With `physical`, the client asks to wait until the old revisions are deleted.
 pub fn compact(revision: Revision, physical: bool) -> Request {
     Request::Propose {
         body: Body::Compaction,
@@ -175,34 +174,37 @@ pub fn compact(revision: Revision, physical: bool) -> Request {
     }
 }
 
-/// Answers a read from the store, in this life.
-pub fn read(store: &Store, request: &Request, life: u64) -> Result<Reply, MvccError> {
-    let Request::Read { what, .. } = request else {
+/// Serves a read from the store. The reply is tagged with `incarnation`.
+pub fn read(store: &Store, request: &Request, incarnation: u64) -> Result<Reply, MvccError> {
+    let Request::Read { op, .. } = request else {
         return Ok(Reply::NotDone);
     };
-    let answer = match what {
+    let response = match op {
         Op::RequestRange(range) => store
             .range(range)
-            .and_then(|answer| answer.into_message())
+            .and_then(|response| response.into_message())
             .map(OpResponse::ResponseRange),
-        Op::RequestTxn(txn) => txn.enter(|txn| store.txn(txn)).map(|answer| OpResponse::ResponseTxn(answer.into())),
+        Op::RequestTxn(txn) => txn
+            .enter(|txn| store.txn(txn))
+            .map(|response| OpResponse::ResponseTxn(response.into())),
         _ => return Ok(Reply::NotDone),
     };
-    match answer {
-        Ok(answer) => Ok(Reply::Read(answer, life)),
+    match response {
+        Ok(response) => Ok(Reply::Read(response, incarnation)),
         Err(error) if error.api().is_some() => Ok(Reply::NotDone),
         Err(error) => Err(error),
     }
 }
 
-/// Whether a failed write may have taken effect. One that makes the database exceed its quota is applied and fails.
-pub fn may_be_done(reply: &Reply) -> bool {
+/// Whether a failed write may have taken effect. A write that exceeds the database quota is applied, yet returns an
+/// error.
+pub fn may_have_applied(reply: &Reply) -> bool {
     matches!(reply, Reply::Unknown)
         || matches!(reply, Reply::Applied(Err(status)) if *status == Status::from(api::Error::NoSpace))
 }
 
-/// How long a lease has to live, if the reply says so.
-pub fn lives(reply: &Reply) -> Option<i64> {
+/// The lease's TTL in seconds, if the reply has one.
+pub fn ttl_of(reply: &Reply) -> Option<i64> {
     match reply {
         Reply::Renewed(seconds) => Some(*seconds),
         Reply::Applied(Ok(Response::LeaseGrant(grant))) => Some(grant.ttl),
@@ -210,7 +212,7 @@ pub fn lives(reply: &Reply) -> Option<i64> {
     }
 }
 
-/// A reply as the answer to an operation; `None` for one that says nothing about keys.
+/// The KV response in a reply, or `None` for an error or another kind of reply.
 pub fn response(reply: &Reply) -> Option<OpResponse> {
     Some(match reply {
         Reply::Read(response, _) => response.clone(),
@@ -221,25 +223,25 @@ pub fn response(reply: &Reply) -> Option<OpResponse> {
     })
 }
 
-/// The same in the words of the checkers that know numbers only; `None` for one that says nothing about a key.
-pub fn answer(response: &OpResponse) -> Option<Answer> {
-    let revision = crate::checkers::answers::revision(response);
+/// Converts a response for the register checkers. Returns `None` for a failed transaction without a range response.
+pub fn key_response(response: &OpResponse) -> Option<KeyResponse> {
+    let revision = crate::checkers::responses::revision(response);
     Some(match response {
-        OpResponse::ResponseRange(range) => Answer::Got {
+        OpResponse::ResponseRange(range) => KeyResponse::Got {
             seen: seen_in(&range.kvs),
             revision,
         },
-        OpResponse::ResponsePut(_) => Answer::Put { revision },
-        OpResponse::ResponseDeleteRange(deleted) => Answer::Deleted {
+        OpResponse::ResponsePut(_) => KeyResponse::Put { revision },
+        OpResponse::ResponseDeleteRange(deleted) => KeyResponse::Deleted {
             seen: seen_in(&deleted.prev_kvs),
             revision,
         },
         OpResponse::ResponseTxn(txn) => txn.enter(|txn| {
             if txn.succeeded {
-                return Some(Answer::Swapped { revision });
+                return Some(KeyResponse::Swapped { revision });
             }
             match txn.responses.first().and_then(|op| op.response.as_ref()) {
-                Some(OpResponse::ResponseRange(range)) => Some(Answer::NotSwapped {
+                Some(OpResponse::ResponseRange(range)) => Some(KeyResponse::NotSwapped {
                     seen: seen_in(&range.kvs),
                     revision,
                 }),
@@ -249,7 +251,7 @@ pub fn answer(response: &OpResponse) -> Option<Answer> {
     })
 }
 
-/// A change in the words of the checkers; `None` for keys that they do not look at.
+/// Converts an event for the register checkers. Returns `None` unless it is for a register key.
 pub fn event(event: &mvccpb::Event) -> Option<Event> {
     let pair = event.kv.as_ref()?;
     let is_put = event.r#type == mvccpb::event::EventType::Put as i32;

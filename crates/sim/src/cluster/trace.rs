@@ -1,4 +1,4 @@
-//! What happened in a run: a running hash of everything, and what is needed to tell its story when something failed.
+//! A run's trace: a running hash of all events, and the recent ones for the report of a failure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -7,19 +7,19 @@ use api::pb::raftpb::MessageType;
 
 use super::Micros;
 
-/// In the place of a machine, for what concerns all of them or a client.
-pub const NONE: usize = usize::MAX;
+/// The host index of a line that concerns the whole cluster or a client.
+pub const NO_HOST: usize = usize::MAX;
 
-/// Lines kept for the report of a failure.
-const KEPT: usize = 400;
+/// The capacity of each list of lines that a failure prints.
+const MAX_LINES: usize = 400;
 
-/// One event, as numbers: they are cheap to keep and only made into text when something failed.
+/// One event. It holds only numbers and a static template, and is formatted only if the run fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
     pub at: Micros,
     pub host: usize,
-    /// What the machine does or what is done to it, up to a colon; behind it, details with places for the numbers.
-    pub what: &'static str,
+    /// The event's name, optionally followed by a colon and details with placeholders for `numbers`.
+    pub template: &'static str,
     pub numbers: [u64; 4],
 }
 
@@ -28,24 +28,32 @@ pub struct Trace {
     hash: u64,
     count: u64,
     last: VecDeque<Line>,
-    /// Lines that end up in the report however long ago they were: starts, crashes, faults.
+    /// Starts, crashes and faults. They are kept separately, so that ordinary events do not evict them.
     marked: VecDeque<Line>,
-    /// How often each of those has happened; true: to a member.
+    /// How often each marked event occurred, by name. The flag is true if it concerned one member.
     pub happened: BTreeMap<(bool, &'static str), u64>,
 }
 
 impl Trace {
-    /// Adds a line. The order and content of all lines is the run's log hash.
-    pub fn line(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
-        self.count(at, host, what, numbers);
-        keep(&mut self.last, Line { at, host, what, numbers });
+    /// Adds a line. The log hash covers the order and content of all lines.
+    pub fn line(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+        self.hash_only(at, host, template, numbers);
+        push_bounded(
+            &mut self.last,
+            Line {
+                at,
+                host,
+                template,
+                numbers,
+            },
+        );
     }
 
-    /// The same for what comes all the time and explains nothing: no report tells it.
-    pub fn count(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
+    /// Adds a frequent event, such as a heartbeat, to the hash without keeping its line.
+    pub fn hash_only(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
         self.mix(at);
         self.mix(host as u64);
-        for byte in what.bytes() {
+        for byte in template.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         }
         for number in numbers {
@@ -54,12 +62,20 @@ impl Trace {
         self.count += 1;
     }
 
-    /// The same for what is rare and explains much.
-    pub fn mark(&mut self, at: Micros, host: usize, what: &'static str, numbers: [u64; 4]) {
-        self.line(at, host, what, numbers);
-        keep(&mut self.marked, Line { at, host, what, numbers });
-        let name = what.split(':').next().unwrap_or(what);
-        *self.happened.entry((host != NONE, name)).or_default() += 1;
+    /// Adds a line for a rare and significant event, and also keeps it among the marked ones.
+    pub fn mark(&mut self, at: Micros, host: usize, template: &'static str, numbers: [u64; 4]) {
+        self.line(at, host, template, numbers);
+        push_bounded(
+            &mut self.marked,
+            Line {
+                at,
+                host,
+                template,
+                numbers,
+            },
+        );
+        let name = template.split(':').next().unwrap_or(template);
+        *self.happened.entry((host != NO_HOST, name)).or_default() += 1;
     }
 
     fn mix(&mut self, number: u64) {
@@ -72,22 +88,22 @@ impl Trace {
         self.hash
     }
 
-    /// Lines so far.
+    /// The number of events so far.
     pub fn lines(&self) -> u64 {
         self.count
     }
 }
 
-fn keep(list: &mut VecDeque<Line>, line: Line) {
-    if list.len() == KEPT {
+fn push_bounded(list: &mut VecDeque<Line>, line: Line) {
+    if list.len() == MAX_LINES {
         list.pop_front();
     }
     list.push_back(line);
 }
 
-/// `{}`: as it is; `{y}`: yes or no; `{s}`: microseconds as seconds; `{x}`: an id or a hash; `{m}`: a kind of message;
-/// `{f}`: the sender, in the lowest byte.
-fn put_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Result {
+/// Formats one placeholder. `{}` is decimal, `{y}` yes or no, `{s}` microseconds as seconds, `{x}` hexadecimal, `{m}` a
+/// Raft message type, and `{f}` the sender's host from the lowest byte.
+fn write_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Result {
     match kind {
         "y" => out.write_str(if number == 0 { "no" } else { "yes" }),
         "s" => write!(out, "{:.3}", number as f64 / 1e6),
@@ -104,14 +120,14 @@ fn put_number(out: &mut fmt::Formatter<'_>, kind: &str, number: u64) -> fmt::Res
 impl fmt::Display for Line {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:>10.6} s  ", self.at as f64 / 1e6)?;
-        if self.host != NONE {
+        if self.host != NO_HOST {
             write!(out, "m{} ", self.host)?;
         }
-        let mut parts = self.what.split('{');
+        let mut parts = self.template.split('{');
         out.write_str(parts.next().unwrap_or_default())?;
         for (part, number) in parts.zip(self.numbers) {
             let (kind, text) = part.split_once('}').unwrap_or(("", part));
-            put_number(out, kind, number)?;
+            write_number(out, kind, number)?;
             out.write_str(text)?;
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! The checkers against histories that must pass, histories that must fail, and brute force.
+//! Tests the checkers against valid histories, invalid histories and brute force.
 
 mod generate;
 mod linearizable;
-mod others;
-mod store;
+mod register_histories;
+mod timeline_histories;

@@ -1,7 +1,8 @@
-//! A log file that makes place for a new one when it is full (`--enable-log-rotation`): names and rules are those of
-//! the Go library that etcd uses, because logrotate scripts and collectors know them.
+//! Log rotation by size (`--enable-log-rotation`). File names and rules are those of lumberjack, the Go library that
+//! etcd uses, because logrotate scripts and log collectors depend on them.
 //!
-//! The full file is renamed to `NAME-2006-01-02T15-04-05.000.EXT`; old ones are packed and deleted beside the writer.
+//! A full file is renamed to `NAME-2006-01-02T15-04-05.000.EXT`. Old files are compressed and deleted in the
+//! background.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -15,44 +16,44 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Deserialize;
 
-/// `2006-01-02T15-04-05.000`
+/// The length of `2006-01-02T15-04-05.000`.
 const STAMP_LEN: usize = 23;
 
-/// `--log-rotation-config-json`; 0 means no limit, for the size 100 megabytes.
+/// `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// Megabytes of a file.
+    /// The maximum file size in MiB. 0 means 100.
     maxsize: u32,
-    /// Days that an old file is kept.
+    /// Days to keep old files. 0 means no limit.
     maxage: u32,
-    /// Old files that are kept.
+    /// The number of old files to keep. 0 means no limit.
     maxbackups: usize,
-    /// Whether names show local time.
+    /// Uses local time instead of UTC in file names.
     localtime: bool,
-    /// Whether old files are packed.
+    /// Compresses old files with gzip.
     compress: bool,
 }
 
 impl Rotation {
-    /// From JSON, whose names may be in letters of any case.
+    /// Parses the JSON configuration. Field names are case-insensitive.
     ///
     /// # Errors
-    /// When it is no JSON, or a value is of another type.
+    /// The text is not a JSON object, or a value has the wrong type.
     pub fn parse(json: &str) -> serde_json::Result<Rotation> {
-        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
-        let lower = given.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
+        let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+        let lower = fields.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
         serde_json::from_value(serde_json::Value::Object(lower))
     }
 
-    /// As [`Rotation::parse`], which ignores unknown names as etcd does.
+    /// As [`Rotation::parse`], but rejects the unknown fields that it and etcd ignore.
     ///
     /// # Errors
-    /// Also for an unknown name.
+    /// As [`Rotation::parse`], or a field is unknown.
     pub fn parse_strict(json: &str) -> serde_json::Result<Rotation> {
         const NAMES: &[&str] = &["maxsize", "maxage", "maxbackups", "localtime", "compress"];
-        let given: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
-        match given.keys().find(|name| !NAMES.contains(&&*name.to_lowercase())) {
+        let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json)?;
+        match fields.keys().find(|name| !NAMES.contains(&&*name.to_lowercase())) {
             Some(name) => Err(serde::de::Error::unknown_field(name, NAMES)),
             None => Rotation::parse(json),
         }
@@ -62,19 +63,19 @@ impl Rotation {
     /// background.
     ///
     /// # Errors
-    /// The file cannot be renamed.
+    /// The file cannot be renamed, copied or recreated.
     pub fn rotate(self, path: &Path) -> io::Result<()> {
         let mut now = SystemTime::now();
         // Names differ by milliseconds, and one batch of lines can fill several files.
         while ["", ".gz"]
             .iter()
-            .any(|end| with_suffix(&stamped(path, now, self.localtime), end).exists())
+            .any(|end| with_suffix(&backup_path(path, now, self.localtime), end).exists())
         {
             now += Duration::from_millis(1);
         }
-        let (full, old) = (std::fs::metadata(path)?, stamped(path, now, self.localtime));
+        let (full, old) = (std::fs::metadata(path)?, backup_path(path, now, self.localtime));
         match std::fs::rename(path, &old) {
-            // A file that is mounted by itself.
+            // The file is a mount point and cannot be renamed, so copy and truncate it.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
                 let mut copy = create_like(&old, &full)?;
                 let copied = io::copy(&mut File::open(path)?, &mut copy).and_then(|_| copy.sync_all());
@@ -84,10 +85,10 @@ impl Rotation {
             renamed => renamed.and_then(|()| create_like(path, &full).map(drop))?,
         }
         let path = path.to_owned();
-        // Nobody waits for it, and what it can't do now the next one does.
+        // Best effort: the next rotation retries whatever fails now.
         let _ = std::thread::Builder::new()
             .name("log-rotation".to_owned())
-            .spawn(move || tidy(&path, self, now));
+            .spawn(move || clean_up(&path, self, now));
         Ok(())
     }
 
@@ -98,7 +99,7 @@ impl Rotation {
     }
 }
 
-/// The newest file, open for appending.
+/// The current file, open for appending.
 pub(super) struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
@@ -120,7 +121,7 @@ impl RotatingFile {
         })
     }
 
-    /// Appends a line; to a new file if this one would be too long with it.
+    /// Appends a line, and rotates first if the line would exceed the size limit.
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.len > 0 && self.len + line.len() as u64 > self.max_bytes {
             self.rotation.rotate(&self.path)?;
@@ -137,16 +138,17 @@ pub(super) fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-fn create_like(path: &Path, model: &std::fs::Metadata) -> io::Result<File> {
+fn create_like(path: &Path, template: &std::fs::Metadata) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     // Only root can set the owner, and only a member of a group can set that group. Some file systems have no modes.
-    let _ = fchown(&file, Some(model.uid()), Some(model.gid())).or_else(|_| fchown(&file, None, Some(model.gid())));
-    let _ = file.set_permissions(model.permissions());
+    let _ = fchown(&file, Some(template.uid()), Some(template.gid()))
+        .or_else(|_| fchown(&file, None, Some(template.gid())));
+    let _ = file.set_permissions(template.permissions());
     Ok(file)
 }
 
-/// The parts of the name around the time.
-fn around(path: &Path) -> (String, String) {
+/// The parts of a rotated file's name before and after the timestamp.
+fn name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&OsStr>| part.map_or_else(String::new, |part| part.to_string_lossy().into_owned());
     let extension = path
         .extension()
@@ -162,14 +164,14 @@ fn stamp(now: SystemTime, local: bool) -> String {
     text.replace(':', "-")
 }
 
-fn stamped(path: &Path, now: SystemTime, local: bool) -> PathBuf {
-    let (before, behind) = around(path);
-    path.with_file_name(format!("{before}{}{behind}", stamp(now, local)))
+fn backup_path(path: &Path, now: SystemTime, local: bool) -> PathBuf {
+    let (prefix, extension) = name_parts(path);
+    path.with_file_name(format!("{prefix}{}{extension}", stamp(now, local)))
 }
 
-/// The old files beside this one, newest first, each with its time.
+/// The rotated files of `path` with their timestamps, newest first.
 fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
-    let (before, behind) = around(path);
+    let (prefix, extension) = name_parts(path);
     let directory = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
@@ -181,8 +183,8 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
             let stamp = name
                 .strip_suffix(".gz")
                 .unwrap_or(&name)
-                .strip_prefix(&before)?
-                .strip_suffix(&behind)?;
+                .strip_prefix(&prefix)?
+                .strip_suffix(&extension)?;
             (stamp.len() == STAMP_LEN && stamp.as_bytes()[10] == b'T').then(|| (stamp.to_owned(), entry.path()))
         })
         .collect();
@@ -190,12 +192,12 @@ fn old_files(path: &Path) -> Vec<(String, PathBuf)> {
     found
 }
 
-/// Deletes old files that are too many or too old, and packs the others if that is wanted.
-fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
+/// Deletes rotated files beyond `maxbackups` or `maxage`, and compresses the rest if `compress` is set.
+fn clean_up(path: &Path, rotation: Rotation, now: SystemTime) {
     // Two threads that compress the same file can delete both the file and its archive.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock();
-    let most = if rotation.maxbackups == 0 {
+    let _guard = ONE_AT_A_TIME.lock();
+    let max_backups = if rotation.maxbackups == 0 {
         usize::MAX
     } else {
         rotation.maxbackups
@@ -205,12 +207,12 @@ fn tidy(path: &Path, rotation: Rotation, now: SystemTime) {
         .checked_sub(age)
         .filter(|_| rotation.maxage > 0)
         .map(|oldest| stamp(oldest, rotation.localtime));
-    for (place, (stamp, file)) in old_files(path).into_iter().enumerate() {
+    for (index, (stamp, file)) in old_files(path).into_iter().enumerate() {
         let expired = oldest.as_ref().is_some_and(|oldest| stamp < *oldest);
-        let _ = if place >= most || expired {
+        let _ = if index >= max_backups || expired {
             std::fs::remove_file(&file)
         } else if rotation.compress && file.extension() != Some(OsStr::new("gz")) {
-            pack(&file)
+            compress(&file)
         } else {
             Ok(())
         };
@@ -223,13 +225,13 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn pack(file: &Path) -> io::Result<()> {
-    let packed = with_suffix(file, ".gz");
-    let archive = create_like(&packed, &std::fs::metadata(file)?)?;
+fn compress(file: &Path) -> io::Result<()> {
+    let gz_path = with_suffix(file, ".gz");
+    let archive = create_like(&gz_path, &std::fs::metadata(file)?)?;
     let mut writer = GzEncoder::new(archive, Compression::default());
     let copied = io::copy(&mut File::open(file)?, &mut writer).and_then(|_| writer.finish()?.sync_all());
-    // Half a file is no log: the whole one stays.
-    std::fs::remove_file(if copied.is_ok() { file } else { &packed })?;
+    // After a failure, delete the partial archive and keep the original.
+    std::fs::remove_file(if copied.is_ok() { file } else { &gz_path })?;
     copied
 }
 
@@ -240,16 +242,16 @@ mod tests {
 
     #[test]
     fn a_missing_directory_is_created() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("var/etcd/x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("var/etcd/x.log");
         RotatingFile::open(&path, Rotation::default()).unwrap();
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
     fn the_next_file_has_the_mode_of_the_full_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         std::fs::write(&path, "full").unwrap();
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o664)).unwrap();
         Rotation::default().rotate(&path).unwrap();
@@ -258,9 +260,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_makes_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+    fn a_full_file_is_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         let mut file = RotatingFile::open(&path, Rotation::default()).unwrap();
         assert_eq!(file.max_bytes, 100 << 20);
         file.max_bytes = 10;
@@ -273,35 +275,35 @@ mod tests {
             .map(|(_, file)| std::fs::read_to_string(file).unwrap())
             .collect();
         assert_eq!(old, ["a line longer than a file\n", "second\n", "first\n"]);
-        // What was there is counted.
+        // Existing content counts toward the limit.
         assert_eq!(RotatingFile::open(&path, Rotation::default()).unwrap().len, 5);
     }
 
     #[test]
-    fn old_files_are_packed_and_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+    fn old_files_are_compressed_and_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         let now = SystemTime::now();
         let hours = |count: u64| now - Duration::from_secs(3600 * count);
         for age in [1, 2, 3, 30] {
-            std::fs::write(stamped(&path, hours(age), false), format!("{age}")).unwrap();
+            std::fs::write(backup_path(&path, hours(age), false), format!("{age}")).unwrap();
         }
-        std::fs::write(folder.path().join("x-other.log"), "not ours").unwrap();
+        std::fs::write(dir.path().join("x-other.log"), "not ours").unwrap();
         let rotation = Rotation {
             maxage: 1,
             compress: true,
             ..Rotation::default()
         };
-        tidy(&path, rotation, now);
+        clean_up(&path, rotation, now);
         assert_eq!(old_files(&path).len(), 3, "one was older than a day");
-        tidy(&path, Rotation { maxbackups: 2, ..rotation }, now);
-        let left = old_files(&path);
-        assert_eq!(left.len(), 2);
+        clean_up(&path, Rotation { maxbackups: 2, ..rotation }, now);
+        let remaining = old_files(&path);
+        assert_eq!(remaining.len(), 2);
         let mut text = String::new();
-        flate2::read::GzDecoder::new(File::open(&left[0].1).unwrap())
+        flate2::read::GzDecoder::new(File::open(&remaining[0].1).unwrap())
             .read_to_string(&mut text)
             .unwrap();
         assert_eq!(text, "1");
-        assert!(folder.path().join("x-other.log").exists());
+        assert!(dir.path().join("x-other.log").exists());
     }
 }

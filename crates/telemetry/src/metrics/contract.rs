@@ -1,4 +1,4 @@
-//! The list against `tests/data/contract/metrics.tsv` and `metrics-runtime.tsv`.
+//! Compares our metrics with etcd's, in `tests/data/contract/metrics.tsv` and `metrics-runtime.tsv`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn table(name: &str) -> Vec<BTreeMap<String, String>> {
     lines.map(|row| head.iter().cloned().zip(row).collect()).collect()
 }
 
-/// Every metric of the list with a value, so that all are shown.
+/// Every metric, each with a sample so that none is omitted.
 fn all() -> Vec<Metric> {
     let metrics = Metrics::new(true);
     metrics.touch_all();
@@ -38,17 +38,17 @@ fn sorted(list: &str) -> Vec<String> {
 }
 
 #[test]
-fn list_is_the_contract() {
+fn metrics_match_the_contract() {
     let contract: BTreeMap<String, BTreeMap<String, String>> = ["metrics.tsv", "metrics-runtime.tsv"]
         .iter()
         .flat_map(|name| table(name))
         .map(|row| (row["name"].clone(), row))
         .collect();
-    // What etcd does not have at all is called after us.
+    // Metrics that etcd lacks have the prefix `quorate_`.
     for metric in all().iter().filter(|metric| !metric.name.starts_with("quorate_")) {
         let row = contract
             .get(metric.name)
-            .unwrap_or_else(|| panic!("{} is none of etcd's", metric.name));
+            .unwrap_or_else(|| panic!("{} is not an etcd metric", metric.name));
         assert_eq!(row["type"], kind(metric), "{}", metric.name);
         let sample = &metric.samples[0];
         let labels: Vec<String> = sample.labels.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -65,7 +65,7 @@ fn list_is_the_contract() {
 }
 
 #[test]
-fn what_go_shows_at_start_is_there() {
+fn etcd_startup_metrics_are_exported() {
     let at_start: Vec<&str> = Vec::from_iter(Metrics::new(false).collect().iter().map(|m| m.name));
     let listed: Vec<&str> = Vec::from_iter(all().iter().map(|m| m.name));
     for name in ["metrics.tsv", "metrics-runtime.tsv"] {
@@ -74,16 +74,15 @@ fn what_go_shows_at_start_is_there() {
             if !row["exported"].starts_with("at start") {
                 continue;
             }
-            // Those with labels are set by the shell when it starts.
-            let shown = if row["labels"].is_empty() { &at_start } else { &listed };
-            assert!(shown.contains(&metric), "{metric} is missing");
+            // `service` sets the metrics with labels at startup.
+            let exported = if row["labels"].is_empty() { &at_start } else { &listed };
+            assert!(exported.contains(&metric), "{metric} is missing");
         }
     }
 }
 
-/// Only what never moves may be left out.
 #[test]
-fn what_is_not_listed_is_known() {
+fn only_idle_metrics_are_omitted() {
     let listed = all();
     for row in table("metrics.tsv") {
         let name = row["name"].as_str();
@@ -94,11 +93,11 @@ fn what_is_not_listed_is_known() {
 #[test]
 fn late_methods_appear_with_their_first_call() {
     let metrics = Metrics::new(false);
-    let shown = || String::from_utf8(text::render(&metrics.collect(), text::Format::Text)).unwrap();
-    assert!(!shown().contains("v3lockpb"));
+    let exported = || String::from_utf8(text::render(&metrics.collect(), text::Format::Text)).unwrap();
+    assert!(!exported().contains("v3lockpb"));
     let lock = METHODS.iter().position(|entry| entry.name == "Lock").unwrap();
     metrics.grpc.at(lock).started();
-    assert!(shown().contains(
+    assert!(exported().contains(
         "grpc_server_started_total{grpc_method=\"Lock\",grpc_service=\"v3lockpb.Lock\",grpc_type=\"unary\"} 1\n"
     ));
 }

@@ -1,11 +1,11 @@
-//! The metrics of one process: values, the one list of them, and their text.
+//! The Prometheus metrics of one process: their types, their table and the exposition formats.
 //!
-//! Values are relaxed atomics: an observation costs a few nanoseconds and takes no lock. Names, labels and buckets are
-//! etcd's, checked against the contract by a test. Never reads a clock: whoever observes a duration has measured it.
+//! Values are relaxed atomics, so an observation costs a few nanoseconds and takes no lock. Names, labels and buckets
+//! are etcd's, which a test checks. This module reads no clock: callers measure their own durations.
 
+mod cached;
 mod grpc;
 mod idle;
-mod kept;
 mod list;
 mod process;
 mod sample;
@@ -15,9 +15,10 @@ mod value;
 #[cfg(test)]
 mod contract;
 
+pub use crate::deprecated::metrics::*;
+pub use cached::{CachedSeries, RequestType};
 pub use grpc::{Grpc, Method};
 pub use idle::{IDLE, is_idle};
-pub use kept::{Kept, RequestType};
 pub use list::Metrics;
 pub use process::RUNTIME_VERSION;
 pub use sample::{Metric, Sample, Type, Value};

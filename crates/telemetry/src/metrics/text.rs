@@ -1,15 +1,15 @@
-//! Metrics as text, as client_golang writes it (format 0.0.4), and as delimited protobuf for scrapers that ask for it.
+//! The exposition formats: text (version 0.0.4) as client_golang writes it, and delimited protobuf.
 
 use super::sample::{Metric, Type, Value};
 
-/// What a scraper is answered in.
+/// The exposition format of a scrape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     Text,
     Protobuf,
 }
 
-/// Every metric, one after the other.
+/// Encodes the body of a scrape.
 pub fn render(metrics: &[Metric], format: Format) -> Vec<u8> {
     let mut out = Vec::new();
     for metric in metrics {
@@ -76,8 +76,8 @@ fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('\n', "\\n").replace('"', "\\\"")
 }
 
-/// A number as Go's `strconv.FormatFloat(value, 'g', -1, 64)` writes it: the shortest digits that read back the same,
-/// with an exponent (of two digits at least) below 0.0001 and from a million on.
+/// Formats as Go's `strconv.FormatFloat(value, 'g', -1, 64)`: the shortest digits that round-trip, with an exponent of
+/// at least two digits below 1e-4 and from 1e6 up.
 pub fn float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -137,15 +137,15 @@ fn protobuf(metric: &Metric) -> Vec<u8> {
     };
     put_varint(3, number, &mut family);
     for sample in &metric.samples {
-        let mut one = Vec::new();
+        let mut message = Vec::new();
         for (name, value) in &sample.labels {
             let mut pair = Vec::new();
             put_bytes(1, name.as_bytes(), &mut pair);
             put_bytes(2, value.as_bytes(), &mut pair);
-            put_bytes(1, &pair, &mut one);
+            put_bytes(1, &pair, &mut message);
         }
-        put_bytes(field, &protobuf_value(&sample.value), &mut one);
-        put_bytes(4, &one, &mut family);
+        put_bytes(field, &protobuf_value(&sample.value), &mut message);
+        put_bytes(4, &message, &mut family);
     }
     family
 }
@@ -157,7 +157,7 @@ fn protobuf_value(value: &Value) -> Vec<u8> {
         Value::Histogram { bounds, cumulative, sum } => {
             put_varint(1, cumulative.last().copied().unwrap_or(0), &mut out);
             put_double(2, *sum, &mut out);
-            // The bucket of all is left out, as in Go.
+            // As in Go, the `+Inf` bucket is omitted.
             for (bound, count) in bounds.iter().zip(cumulative) {
                 let mut bucket = Vec::new();
                 put_varint(1, *count, &mut bucket);
@@ -169,10 +169,10 @@ fn protobuf_value(value: &Value) -> Vec<u8> {
             put_varint(1, *count, &mut out);
             put_double(2, *sum, &mut out);
             for (quantile, value) in quantiles {
-                let mut one = Vec::new();
-                put_double(1, *quantile, &mut one);
-                put_double(2, *value, &mut one);
-                put_bytes(3, &one, &mut out);
+                let mut message = Vec::new();
+                put_double(1, *quantile, &mut message);
+                put_double(2, *value, &mut message);
+                put_bytes(3, &message, &mut out);
             }
         }
     }
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floats_as_go() {
+    fn floats_are_formatted_as_in_go() {
         let pairs = [
             (0.0, "0"),
             (1.0, "1"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn as_client_golang() {
+    fn text_format_matches_client_golang() {
         let metrics = Metrics::new(false);
         metrics.mvcc_put_total.add(3);
         metrics.server_range_duration_seconds.with(&["true"]).observe(0.00015);
@@ -233,15 +233,15 @@ mod tests {
         }
         assert!(
             !all.contains("etcd_server_client_requests_total"),
-            "without a value it is not shown"
+            "a metric without samples is omitted"
         );
         let names: Vec<&str> = all.lines().filter_map(|l| l.strip_prefix("# TYPE ")).collect();
         assert!(names.is_sorted(), "{names:?}");
     }
 
-    /// A family read back field by field.
+    /// Compares the length, and the bytes before and after the help text.
     #[test]
-    fn as_protobuf() {
+    fn protobuf_format_encodes_a_counter() {
         let metrics = Metrics::new(false);
         metrics.mvcc_put_total.add(3);
         let one: Vec<Metric> = metrics.collect().into_iter().filter(|m| m.name == "etcd_mvcc_put_total").collect();

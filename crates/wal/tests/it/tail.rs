@@ -1,4 +1,4 @@
-//! Following a log while it is written: what comes out is what was committed, whatever raft wrote in between.
+//! Tailing a WAL during appends returns exactly the committed entries, even if Raft overwrites others.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ impl Log {
         Log { disk, wal }
     }
 
-    /// Appends entries; the log says of those up to `commit` that they are committed.
+    /// Appends entries, and a hard state with this commit index.
     pub fn append(&mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, commit: u64) {
         let entries: Vec<Entry> = indexes.map(|index| entry(term, index)).collect();
         let state = HardState {
@@ -54,34 +54,34 @@ fn entry(term: u64, index: u64) -> Entry {
 }
 
 /// Term and index of each entry read.
-pub fn read(tail: &mut Tail, applied: (u64, u64), most: usize) -> Vec<(u64, u64)> {
-    let entries = tail.read(applied, most).unwrap();
+pub fn read(tail: &mut Tail, applied: (u64, u64), max_bytes: usize) -> Vec<(u64, u64)> {
+    let entries = tail.read(applied, max_bytes).unwrap();
     entries.iter().map(|entry| (entry.term.unwrap(), entry.index.unwrap())).collect()
 }
 
 #[test]
-fn gives_what_is_committed_and_nothing_twice() {
+fn returns_each_committed_entry_once() {
     let mut log = Log::new();
     let mut tail = log.tail(1);
     assert!(read(&mut tail, (0, 0), 1 << 20).is_empty());
     log.append(1, 1..=5, 3);
     assert_eq!(read(&mut tail, (3, 1), 1 << 20), [(1, 1), (1, 2), (1, 3)]);
     assert!(read(&mut tail, (3, 1), 1 << 20).is_empty());
-    // The log need not say so: this member has applied them.
+    // No hard state commits these, but the member has applied them.
     assert_eq!(read(&mut tail, (5, 1), 1 << 20), [(1, 4), (1, 5)]);
 }
 
 #[test]
-fn what_raft_replaced_never_comes_out() {
+fn never_returns_overwritten_entries() {
     let mut log = Log::new();
     log.append(1, 1..=8, 4);
     let mut early = log.tail(1);
     assert_eq!(read(&mut early, (4, 1), 1 << 20).len(), 4);
-    // A new leader knows another entry 5; entry 6 of the first term is gone for good.
+    // A new leader overwrites the entries from index 5 on.
     log.append(3, 5..=7, 4);
     let expected = [(3, 5), (3, 6), (3, 7)];
     assert_eq!(read(&mut early, (7, 3), 1 << 20), expected);
-    // However little is taken at a time.
+    // The result is the same with one entry per read.
     let mut slow = log.tail(1);
     let all: Vec<_> = std::iter::from_fn(|| Some(read(&mut slow, (7, 3), 1)).filter(|read| !read.is_empty()))
         .flatten()
@@ -91,7 +91,7 @@ fn what_raft_replaced_never_comes_out() {
 }
 
 #[test]
-fn goes_through_segments_until_they_are_deleted() {
+fn reads_across_segments_until_they_are_purged() {
     let mut log = Log::new();
     let mut tail = log.tail(1);
     let mut seen = 0;

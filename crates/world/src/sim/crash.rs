@@ -1,4 +1,4 @@
-//! Power cuts: which of the unsynced changes have happened.
+//! Simulated power loss: chooses which unsynced changes survive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::dirs::{Dir, DirChange, Node};
 use super::file::{FileNode, FileOp};
-use super::names::{Dir, NameChange, Node};
 use super::{SECTOR, SimDisk, State};
 use crate::Rng;
 use crate::os::SplitMix;
 
-/// A change that no sync has covered, as a power cut asks about it.
+/// An unsynced change, which a power loss may keep or lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsynced {
-    /// The file (where it was created), or the folder.
+    /// The file's path at its creation, or the directory's path.
     pub path: PathBuf,
     pub change: Change,
 }
@@ -24,47 +24,47 @@ pub struct Unsynced {
 pub enum Change {
     /// Bytes were written. [`Fate::Sectors`] keeps a part.
     Write { offset: u64, len: u64 },
-    /// A write beyond the end made the file longer; asked before that write. If it is lost and the write kept, the file
-    /// still reaches to the end of what was kept.
+    /// A write extended the file. This precedes that write. If it is lost and the write is kept, the file still extends
+    /// to the end of the kept data.
     Grow { to: u64 },
     /// `set_len`.
     SetLen { to: u64 },
-    /// A file or folder got this name in the folder.
+    /// An entry was created in the directory.
     Create { name: String },
-    /// A name went.
+    /// An entry was removed from the directory.
     Remove { name: String },
-    /// A name changed inside the folder, or (from the other folder's side not asked again) between two folders.
+    /// An entry was renamed. A rename between directories is reported once, with `None` for the other directory's side.
     Rename { from: Option<String>, to: Option<String> },
 }
 
-/// What became of a change.
+/// Whether a change survives a power loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
     Lost,
     Kept,
-    /// Of a write, the 512-byte sectors (counted from the first one it touches) whose flag is set; missing flags mean
-    /// lost. A sector is kept as it was after the write, with all that was written to it before. For any other change
-    /// the same as `Lost`.
+    /// A torn write: keeps the 512-byte sectors whose flag is set, counted from the first one that the write touches.
+    /// Missing flags mean lost. A kept sector has its content as of that write, including earlier writes to it. For
+    /// other changes, this equals `Lost`.
     Sectors(Vec<bool>),
 }
 
 impl SimDisk {
-    /// The disk after a power cut at this moment, chance deciding what became of each unsynced change. The seed also
-    /// chooses how: all lost, all kept, a prefix of the changes, or each for itself with torn writes.
+    /// Returns the disk after a power loss at this moment. The seed selects a strategy, and the fate of each unsynced
+    /// change: all lost, all kept, a prefix kept, or independent choices with or without torn writes.
     #[must_use]
     pub fn crash(&self, seed: u64) -> SimDisk {
         let mut rng = SplitMix(seed);
         let total = self.unsynced().len() as u64;
-        let style = rng.next_u64() % 8;
+        let strategy = rng.next_u64() % 8;
         let prefix = rng.next_u64() % (total + 1);
-        let mut asked = 0;
+        let mut seen = 0;
         self.crash_with(&mut |unsynced| {
-            asked += 1;
-            match style {
+            seen += 1;
+            match strategy {
                 0 => Fate::Lost,
                 1 => Fate::Kept,
-                2 | 3 if asked <= prefix => Fate::Kept,
-                2 | 3 if asked == prefix + 1 => tear(unsynced, &mut rng),
+                2 | 3 if seen <= prefix => Fate::Kept,
+                2 | 3 if seen == prefix + 1 => tear(unsynced, &mut rng),
                 2 | 3 => Fate::Lost,
                 4 if coin(&mut rng) => Fate::Lost,
                 4 => Fate::Kept,
@@ -77,47 +77,47 @@ impl SimDisk {
         })
     }
 
-    /// The disk after a power cut at this moment, `choose` deciding. It is asked about each unsynced change once, in an
-    /// order that depends on nothing but the calls made so far. This disk is left as it is.
+    /// Returns the disk after a power loss at this moment, and leaves this one unchanged. `choose` is called once per
+    /// unsynced change, in an order that depends only on the calls made so far.
     ///
     /// # Panics
-    /// If the system gives no memory for the copy.
+    /// If memory for the copy cannot be mapped.
     #[must_use]
     pub fn crash_with(&self, choose: &mut dyn FnMut(&Unsynced) -> Fate) -> SimDisk {
         let state = self.state.lock();
-        let mut cut = Cut {
+        let mut builder = CrashImageBuilder {
             choose,
             renames: HashMap::new(),
             files: HashMap::new(),
             used: 0,
         };
-        let root = cut.dir(&state.root, Path::new("/"));
+        let root = builder.dir(&state.root, Path::new("/"));
         let after = State {
             root,
             page_size: state.page_size,
-            life: 0,
+            incarnation: 0,
             next_id: state.next_id,
             calls: 0,
             reads: 0,
             faults: BTreeMap::new(),
             read_faults: BTreeMap::new(),
             off: false,
-            used: cut.used,
+            used: builder.used,
             capacity: None,
         };
         SimDisk {
             state: Arc::new(Mutex::new(after)),
-            life: 0,
+            incarnation: 0,
         }
     }
 
-    /// The disk after a power cut that kept nothing but what was synced.
+    /// Returns the disk after a power loss that loses every unsynced change.
     #[must_use]
     pub fn crash_losing_all(&self) -> SimDisk {
         self.crash_with(&mut |_| Fate::Lost)
     }
 
-    /// All that a power cut now would ask about, in that order, if every name change were kept.
+    /// The changes that [`SimDisk::crash_with`] would present, in order, if every directory change were kept.
     pub fn unsynced(&self) -> Vec<Unsynced> {
         let mut all = Vec::new();
         let _ = self.crash_with(&mut |unsynced| {
@@ -132,7 +132,7 @@ fn coin(rng: &mut SplitMix) -> bool {
     rng.next_u64().is_multiple_of(2)
 }
 
-/// A part of a write: a prefix of its sectors, or any of them.
+/// Tears a write, keeping either a prefix or a random subset of its sectors.
 fn tear(unsynced: &Unsynced, rng: &mut SplitMix) -> Fate {
     let Change::Write { offset, len } = unsynced.change else {
         return if coin(rng) { Fate::Lost } else { Fate::Kept };
@@ -146,17 +146,18 @@ fn tear(unsynced: &Unsynced, rng: &mut SplitMix) -> Fate {
     }
 }
 
-struct Cut<'c> {
+/// Builds the copy of the disk that a power loss leaves.
+struct CrashImageBuilder<'c> {
     choose: &'c mut dyn FnMut(&Unsynced) -> Fate,
-    /// Renames between folders that were asked about on their first side.
+    /// The fate of each rename, so that both halves of one between directories agree.
     renames: HashMap<u64, bool>,
-    /// A file with two names (the old and the new one of a half-lost rename) stays one file.
+    /// Copies by file ID, so that a file left with two names by a partly lost rename stays one file.
     files: HashMap<u64, Arc<FileNode>>,
     used: u64,
 }
 
-impl Cut<'_> {
-    fn ask(&mut self, path: &Path, change: Change) -> Fate {
+impl CrashImageBuilder<'_> {
+    fn fate_of(&mut self, path: &Path, change: Change) -> Fate {
         (self.choose)(&Unsynced {
             path: path.to_owned(),
             change,
@@ -167,11 +168,11 @@ impl Cut<'_> {
         let (mut names, pending) = dir.history();
         for op in pending {
             let kept = match &op.change {
-                NameChange::Link(name, _) => self.ask(path, Change::Create { name: name.clone() }) == Fate::Kept,
-                NameChange::Unlink(name) => self.ask(path, Change::Remove { name: name.clone() }) == Fate::Kept,
-                NameChange::Rename(from, to, _) => self.rename(op.id, path, Some(from), Some(to)),
-                NameChange::RenameAway(from, _) => self.rename(op.id, path, Some(from), None),
-                NameChange::RenameHere(to, _, _) => self.rename(op.id, path, None, Some(to)),
+                DirChange::Link(name, _) => self.fate_of(path, Change::Create { name: name.clone() }) == Fate::Kept,
+                DirChange::Unlink(name) => self.fate_of(path, Change::Remove { name: name.clone() }) == Fate::Kept,
+                DirChange::Rename(from, to, _) => self.rename(op.id, path, Some(from), Some(to)),
+                DirChange::RenameOut(from, _) => self.rename(op.id, path, Some(from), None),
+                DirChange::RenameIn(to, _, _) => self.rename(op.id, path, None, Some(to)),
             };
             if kept {
                 op.change.apply(&mut names);
@@ -196,7 +197,7 @@ impl Cut<'_> {
             from: from.cloned(),
             to: to.cloned(),
         };
-        let kept = self.ask(path, change) == Fate::Kept;
+        let kept = self.fate_of(path, change) == Fate::Kept;
         self.renames.insert(id, kept);
         kept
     }
@@ -216,7 +217,7 @@ impl Cut<'_> {
                 FileOp::Grow { to, .. } => (Change::Grow { to: *to }, 0),
                 FileOp::SetLen { to, .. } => (Change::SetLen { to: *to }, 0),
             };
-            match self.ask(&path, change) {
+            match self.fate_of(&path, change) {
                 Fate::Lost => {}
                 Fate::Kept => copy.redo(&op, &mut |_| true),
                 Fate::Sectors(flags) if matches!(op, FileOp::Write { .. }) => copy.redo(&op, &mut |sector| {

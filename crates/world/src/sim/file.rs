@@ -1,4 +1,4 @@
-//! Files: the bytes the process sees, and what it takes to go back to the durable ones.
+//! Simulated files: the current content, and an undo log back to the durable content.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::region::{RESERVED, Region};
-use super::{SECTOR, SimDisk, Verdict};
+use super::{Outcome, SECTOR, SimDisk};
 use crate::{DiskFile, Map};
 
-/// Bytes of a remembered write. Runs of zeros (segments filled ahead) are not stored.
+/// The bytes of a recorded change. All-zero data, as in preallocated WAL segments, is stored as only a length.
 #[derive(Clone)]
 pub(super) enum Content {
     Zeros(u64),
@@ -36,25 +36,25 @@ impl Content {
     }
 }
 
-/// A change of a file that no `sync_data` has covered, with what is needed to undo it.
+/// An unsynced change of a file, with the data to undo and redo it.
 #[derive(Clone)]
 pub(super) enum FileOp {
     Write {
         offset: u64,
         len: u64,
-        /// From the start of the first sector to the end of the last one, as far as the file goes: a disk writes whole
-        /// sectors, and finds in memory what else was written there before.
+        /// The new content of all touched sectors, up to the end of the file. A disk writes whole sectors from the page
+        /// cache, so these include earlier writes.
         new: Content,
-        /// What was there; shorter than `new` where the file was.
+        /// The previous content. It is shorter than `new` if the file was shorter.
         old: Content,
     },
-    /// A write made the file longer; comes before that write.
+    /// A write extended the file. This precedes that write.
     Grow { from: u64, to: u64 },
     SetLen {
         from: u64,
         to: u64,
-        /// What was cut off.
-        cut: Content,
+        /// The truncated bytes.
+        truncated: Content,
     },
 }
 
@@ -66,14 +66,14 @@ pub(super) struct FileNode {
 }
 
 struct FileState {
-    /// Where it was created, for messages.
+    /// The path at creation, for messages.
     path: PathBuf,
     mode: u32,
-    /// No byte from here on was ever anything but zero.
-    high: u64,
+    /// All bytes from this offset on are zero.
+    high_water_mark: u64,
     unsynced: Vec<FileOp>,
-    /// A sync failed: later ones do nothing, until the file is settled.
-    broken: bool,
+    /// A sync failed, so later ones have no effect until `settle`.
+    sync_failed: bool,
     /// Counts modifications and failed syncs.
     changes: u64,
     ofd: Option<u64>,
@@ -89,9 +89,9 @@ impl FileNode {
             state: Mutex::new(FileState {
                 path,
                 mode,
-                high: 0,
+                high_water_mark: 0,
                 unsynced: Vec::new(),
-                broken: false,
+                sync_failed: false,
                 changes: 0,
                 ofd: None,
                 flocks: BTreeMap::new(),
@@ -107,9 +107,9 @@ impl FileNode {
         self.state.lock().path.clone()
     }
 
-    /// Up to where nothing but zeros follows, in whole pages.
+    /// The length without the trailing pages that are known to be zero.
     pub(super) fn used(&self) -> u64 {
-        self.state.lock().high.next_multiple_of(4096).min(self.len())
+        self.state.lock().high_water_mark.next_multiple_of(4096).min(self.len())
     }
 
     pub(super) fn content(&self, len: u64) -> Vec<u8> {
@@ -125,13 +125,13 @@ impl FileNode {
         Ok(())
     }
 
-    pub(super) fn rot(&self, offset: u64, mask: u8) {
-        assert!(offset < self.len(), "damage beyond the end of the file");
+    pub(super) fn flip_bits(&self, offset: u64, mask: u8) {
+        assert!(offset < self.len(), "offset beyond the end of the file");
         let mut state = self.state.lock();
         let mut byte = [0];
         self.bytes.read(offset, &mut byte);
         self.bytes.write(offset, &[byte[0] ^ mask]);
-        state.high = state.high.max(offset + 1);
+        state.high_water_mark = state.high_water_mark.max(offset + 1);
     }
 
     pub(super) fn release_all_locks(&self) {
@@ -145,36 +145,36 @@ impl FileNode {
         self.state.lock().unsynced.clone()
     }
 
-    /// The same file as it was at its last sync, with nothing unsynced and no locks.
+    /// Returns a copy of the file as of its last sync, without unsynced changes or locks.
     pub(super) fn durable(&self) -> io::Result<FileNode> {
         let state = self.state.lock();
         let copy = FileNode::new(self.id, state.path.clone(), state.mode)?;
         copy.len.store(self.len(), Ordering::Release);
-        let used = state.high.min(self.len());
+        let used = state.high_water_mark.min(self.len());
         copy.bytes.copy(&self.bytes, used);
         {
             let mut copied = copy.state.lock();
-            (copied.high, copied.changes) = (used, state.changes);
+            (copied.high_water_mark, copied.changes) = (used, state.changes);
             copy.undo(&mut copied, &state.unsynced);
         }
         Ok(copy)
     }
 
-    /// Takes changes back, the last first.
+    /// Reverts changes, newest first.
     fn undo(&self, state: &mut FileState, ops: &[FileOp]) {
         for op in ops.iter().rev() {
             match op {
                 FileOp::Write { offset, old, .. } => self.put(state, offset / SECTOR * SECTOR, old),
                 FileOp::Grow { from, .. } => self.resize(state, *from),
-                FileOp::SetLen { from, to, cut } => {
+                FileOp::SetLen { from, to, truncated } => {
                     self.resize(state, *from);
-                    self.put(state, *to, cut);
+                    self.put(state, *to, truncated);
                 }
             }
         }
     }
 
-    /// Does a remembered change again on a copy after a power cut; of a write, the sectors chosen.
+    /// Replays a change on the copy after a power loss. Of a write, only the chosen sectors are replayed.
     pub(super) fn redo(&self, op: &FileOp, keep_sector: &mut dyn FnMut(u64) -> bool) {
         let mut state = self.state.lock();
         match op {
@@ -184,7 +184,7 @@ impl FileNode {
                     if !keep_sector(at / SECTOR) {
                         continue;
                     }
-                    // What stands behind the write makes no file longer.
+                    // The rest of the sector after the write must not extend the file.
                     let end = (start + new.len()).min(at + SECTOR).min(self.len().max(offset + len));
                     let part = match new {
                         Content::Zeros(_) => Content::Zeros(end - at),
@@ -202,30 +202,30 @@ impl FileNode {
         }
     }
 
-    /// Puts bytes in place, growing the file if need be.
+    /// Stores bytes without recording the change, and extends the file if necessary.
     fn put(&self, state: &mut FileState, offset: u64, content: &Content) {
         let end = offset + content.len();
         match content {
-            Content::Zeros(_) if offset >= state.high => {}
-            Content::Zeros(_) => self.bytes.zero(offset, end.min(state.high) - offset),
+            Content::Zeros(_) if offset >= state.high_water_mark => {}
+            Content::Zeros(_) => self.bytes.zero(offset, end.min(state.high_water_mark) - offset),
             Content::Bytes(bytes) => {
                 self.bytes.write(offset, bytes);
-                state.high = state.high.max(end);
+                state.high_water_mark = state.high_water_mark.max(end);
             }
         }
         self.len.fetch_max(end, Ordering::AcqRel);
     }
 
     fn resize(&self, state: &mut FileState, len: u64) {
-        if len < state.high {
-            self.bytes.zero(len, state.high - len);
-            state.high = len;
+        if len < state.high_water_mark {
+            self.bytes.zero(len, state.high_water_mark - len);
+            state.high_water_mark = len;
         }
         self.len.store(len, Ordering::Release);
     }
 
     fn peek(&self, state: &FileState, from: u64, to: u64) -> Content {
-        if from >= state.high {
+        if from >= state.high_water_mark {
             return Content::Zeros(to.saturating_sub(from));
         }
         let mut bytes = vec![0; (to - from) as usize];
@@ -269,29 +269,29 @@ impl FileNode {
         let mut state = self.state.lock();
         state.changes += 1;
         let from = self.len();
-        let cut = self.peek(&state, to.min(from), from);
+        let truncated = self.peek(&state, to.min(from), from);
         self.resize(&mut state, to);
-        state.unsynced.push(FileOp::SetLen { from, to, cut });
+        state.unsynced.push(FileOp::SetLen { from, to, truncated });
     }
 
     fn sync(&self) {
         let mut state = self.state.lock();
-        if !state.broken {
+        if !state.sync_failed {
             state.unsynced.clear();
         }
     }
 
     fn fail_sync(&self) {
         let mut state = self.state.lock();
-        state.broken = true;
+        state.sync_failed = true;
         state.changes += 1;
     }
 
-    /// Syncs; where that can't help any more, shows what is durable.
+    /// Syncs, or reverts to the durable content if an earlier sync failed.
     fn settle(&self) {
         let mut state = self.state.lock();
         let unsynced = std::mem::take(&mut state.unsynced);
-        if std::mem::take(&mut state.broken) {
+        if std::mem::take(&mut state.sync_failed) {
             self.undo(&mut state, &unsynced);
         }
     }
@@ -311,13 +311,13 @@ impl SimFile {
         if self.writable {
             return Ok(());
         }
-        Err(io::Error::from_raw_os_error(9)) // EBADF, as Linux says
+        Err(io::Error::from_raw_os_error(9)) // EBADF, as on Linux
     }
 }
 
 impl DiskFile for SimFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut state = self.disk.look()?;
+        let mut state = self.disk.lock_state()?;
         state.reads += 1;
         let read = state.reads;
         if let Some(errno) = state.read_faults.remove(&read) {
@@ -335,7 +335,7 @@ impl DiskFile for SimFile {
         self.must_be_writable()?;
         let end = offset.checked_add(buf.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
         self.node.check_end(end)?;
-        let (mut state, verdict) = self.disk.change()?;
+        let (mut state, outcome) = self.disk.begin_mutation()?;
         let len = self.node.len();
         let mut room = buf.len();
         if let Some(capacity) = state.capacity {
@@ -344,10 +344,10 @@ impl DiskFile for SimFile {
                 room = usize::try_from(allowed.saturating_sub(offset)).unwrap_or(usize::MAX);
             }
         }
-        if let Verdict::Fail(_) = verdict {
+        if let Outcome::Fail(_) = outcome {
             room = room.min(buf.len() / 2);
         }
-        // Linux gives up between two pages, never in the middle of a sector.
+        // On Linux, a short write ends at a page boundary, never inside a sector.
         let stop = (offset + room as u64) / SECTOR * SECTOR;
         let part = if room == buf.len() {
             room
@@ -356,7 +356,7 @@ impl DiskFile for SimFile {
         };
         self.node.write(&buf[..part], offset);
         state.used += self.node.len() - len;
-        verdict.error()?;
+        outcome.into_result()?;
         if part < buf.len() {
             return Err(io::Error::from_raw_os_error(super::ENOSPC));
         }
@@ -364,17 +364,17 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(self.node.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.must_be_writable()?;
         self.node.check_end(len)?;
-        let (mut state, verdict) = self.disk.change()?;
+        let (mut state, outcome) = self.disk.begin_mutation()?;
         let from = self.node.len();
-        if let Verdict::Fail(_) = verdict {
-            return verdict.error();
+        if let Outcome::Fail(_) = outcome {
+            return outcome.into_result();
         }
         if state
             .capacity
@@ -384,41 +384,41 @@ impl DiskFile for SimFile {
         }
         self.node.set_len(len);
         state.used = (state.used + len).saturating_sub(from);
-        verdict.error()
+        outcome.into_result()
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let (_state, verdict) = self.disk.change()?;
-        match verdict {
-            Verdict::Go => self.node.sync(),
-            Verdict::Fail(_) => self.node.fail_sync(),
-            Verdict::Cut => {}
+        let (_state, outcome) = self.disk.begin_mutation()?;
+        match outcome {
+            Outcome::Proceed => self.node.sync(),
+            Outcome::Fail(_) => self.node.fail_sync(),
+            Outcome::Crash => {}
         }
-        verdict.error()
+        outcome.into_result()
     }
 
     fn settle(&self) -> io::Result<()> {
-        let (mut state, verdict) = self.disk.change()?;
-        match verdict {
-            Verdict::Go => {
+        let (mut state, outcome) = self.disk.begin_mutation()?;
+        match outcome {
+            Outcome::Proceed => {
                 let before = self.node.len();
                 self.node.settle();
                 state.used = (state.used + self.node.len()).saturating_sub(before);
             }
-            Verdict::Fail(_) => self.node.fail_sync(),
-            Verdict::Cut => {}
+            Outcome::Fail(_) => self.node.fail_sync(),
+            Outcome::Crash => {}
         }
-        verdict.error()
+        outcome.into_result()
     }
 
     fn stamp(&self) -> io::Result<Option<String>> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(Some(format!("{} {}", self.node.id, self.node.state.lock().changes)))
     }
 
     fn try_lock_ofd(&self) -> io::Result<bool> {
         self.must_be_writable()?;
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         let mut file = self.node.state.lock();
         match file.ofd {
             Some(holder) if holder != self.id => Ok(false),
@@ -430,7 +430,7 @@ impl DiskFile for SimFile {
     }
 
     fn try_flock(&self, exclusive: bool) -> io::Result<bool> {
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         let mut file = self.node.state.lock();
         let conflict = file.flocks.iter().any(|(id, theirs)| *id != self.id && (exclusive || *theirs));
         if !conflict {
@@ -441,7 +441,7 @@ impl DiskFile for SimFile {
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         assert!(len > 0, "an empty map");
-        let _state = self.disk.look()?;
+        let _state = self.disk.lock_state()?;
         Ok(Arc::new(SimMap {
             node: self.node.clone(),
             len,
@@ -473,14 +473,14 @@ impl Map for SimMap {
         self.len
     }
 
-    #[allow(unsafe_code)] // hands the caller's promise on
+    #[allow(unsafe_code)] // forwards the caller's guarantee
     unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
         assert!(
             offset <= self.len && len <= self.len - offset,
             "range {offset}+{len} beyond the map of {}",
             self.len
         );
-        // The last page of a file can be touched to its end; beyond it a real disk sends SIGBUS.
+        // The last page of a file is readable to its end. Beyond it, a real disk raises SIGBUS.
         let readable = self.node.len().next_multiple_of(4096);
         assert!(
             len == 0 || (offset + len) as u64 <= readable,
@@ -488,7 +488,7 @@ impl Map for SimMap {
             self.node.path().display(),
             self.node.len()
         );
-        // SAFETY: as promised by the caller.
+        // SAFETY: the caller guarantees that nothing writes to the range.
         unsafe { self.node.bytes.slice(offset, len) }
     }
 

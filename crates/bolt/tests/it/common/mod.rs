@@ -1,5 +1,5 @@
-//! What the tests share: a reference of nested maps, operations on both sides, and their comparison.
-#![allow(dead_code)] // each test target uses its own part
+//! A reference model of nested maps, and helpers to apply operations to it and to a database and compare them.
+#![allow(dead_code)] // each test uses only some helpers
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ impl Model {
     }
 }
 
-/// All that a committed state holds.
+/// The entire content of a read transaction.
 pub fn read_all(tx: &ReadTx) -> Model {
     read_bucket(&tx.root())
 }
@@ -50,7 +50,7 @@ fn read_bucket(bucket: &Bucket<'_>) -> Model {
             assert_eq!(bucket.get(key).unwrap(), Some(value));
             Entry::Value(value.to_vec())
         };
-        assert!(model.entries.insert(key.to_vec(), entry).is_none(), "a key twice");
+        assert!(model.entries.insert(key.to_vec(), entry).is_none(), "a duplicate key");
         element = cursor.next().unwrap();
     }
     model
@@ -74,9 +74,9 @@ pub enum Op {
     Drop(Vec<Vec<u8>>),
     Sequence(Vec<Vec<u8>>, u64),
     Fill(Vec<Vec<u8>>, f32),
-    /// Keys that only grow: from, count, value length.
+    /// Puts ascending keys: first number, count, value length.
     Append(Vec<Vec<u8>>, u32, u32, usize),
-    /// Deletes keys of `Append`.
+    /// Deletes keys of `Append`: first number, count.
     Trim(Vec<Vec<u8>>, u32, u32),
 }
 
@@ -84,7 +84,7 @@ pub fn append_key(n: u32) -> Vec<u8> {
     format!("n{n:010}").into_bytes()
 }
 
-/// Does the operation on both sides; they must agree on whether it can be done.
+/// Applies the operation to the transaction and the model, and asserts that their results agree.
 pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
     fn names(path: &[Vec<u8>]) -> Vec<&[u8]> {
         path.iter().map(Vec::as_slice).collect()
@@ -120,31 +120,31 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
         }
         Op::Create(path) => {
             let result = tx.create_bucket(&names(path));
-            let (name, above) = path.split_last().expect("a path");
-            match (result, model.at(above)) {
+            let (name, parent) = path.split_last().expect("a path");
+            match (result, model.at(parent)) {
                 (Err(TxError::BucketNotFound), None) => {}
-                (Err(TxError::BucketExists), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Bucket(_))))
+                (Err(TxError::BucketExists), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Bucket(_))))
                 }
-                (Err(TxError::IncompatibleValue), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Value(_))))
+                (Err(TxError::IncompatibleValue), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Value(_))))
                 }
-                (Ok(_), Some(above)) => {
-                    assert!(above.entries.insert(name.clone(), Entry::Bucket(Model::default())).is_none());
+                (Ok(_), Some(parent)) => {
+                    assert!(parent.entries.insert(name.clone(), Entry::Bucket(Model::default())).is_none());
                 }
                 (result, _) => panic!("{result:?}"),
             }
         }
         Op::Drop(path) => {
             let result = tx.delete_bucket(&names(path));
-            let (name, above) = path.split_last().expect("a path");
-            match (result, model.at(above)) {
+            let (name, parent) = path.split_last().expect("a path");
+            match (result, model.at(parent)) {
                 (Err(TxError::BucketNotFound), None) => {}
-                (Err(TxError::BucketNotFound), Some(above)) => assert!(!above.entries.contains_key(name)),
-                (Err(TxError::IncompatibleValue), Some(above)) => {
-                    assert!(matches!(above.entries.get(name), Some(Entry::Value(_))))
+                (Err(TxError::BucketNotFound), Some(parent)) => assert!(!parent.entries.contains_key(name)),
+                (Err(TxError::IncompatibleValue), Some(parent)) => {
+                    assert!(matches!(parent.entries.get(name), Some(Entry::Value(_))))
                 }
-                (Ok(()), Some(above)) => assert!(matches!(above.entries.remove(name), Some(Entry::Bucket(_)))),
+                (Ok(()), Some(parent)) => assert!(matches!(parent.entries.remove(name), Some(Entry::Bucket(_)))),
                 (result, _) => panic!("{result:?}"),
             }
         }
@@ -173,15 +173,15 @@ pub fn apply(tx: &mut WriteTx<'_>, model: &mut Model, op: &Op) {
     }
 }
 
-/// The check must be clean and the content the model's.
-pub fn assert_same(db: &Db, model: &Model) {
+/// Asserts that the consistency check passes, and that the content equals the model.
+pub fn assert_matches_model(db: &Db, model: &Model) {
     let tx = db.begin_read();
     let report = tx.check();
     assert!(report.is_clean(), "{:?}", report.faults);
     assert!(read_all(&tx) == *model, "the content differs from the model");
 }
 
-/// Reclaims until there is nothing left to do, which must come.
+/// Reclaims until done. Panics if that takes too many steps.
 pub fn reclaim_all(db: &Db, max_pages: usize) {
     let steps = db.size() / db.page_size() as u64 / max_pages as u64 * 2 + 100;
     for _ in 0..steps {
@@ -189,5 +189,5 @@ pub fn reclaim_all(db: &Db, max_pages: usize) {
             return;
         }
     }
-    panic!("reclaim comes to no end: {} bytes with {} free", db.size(), db.free_bytes());
+    panic!("reclaim does not finish: {} bytes with {} free", db.size(), db.free_bytes());
 }

@@ -1,4 +1,4 @@
-//! The index against a model that keeps etcd's generations in the plainest way.
+//! Tests the key index against a naive model of etcd's generations.
 
 mod versions;
 
@@ -67,9 +67,9 @@ impl ModelKey {
         state
     }
 
-    /// Compacts; gives the revision kept and whether it is a closing tombstone.
+    /// Returns the revision that is kept, and whether it is a tombstone.
     fn compact(&mut self, at: i64) -> Option<(Revision, bool)> {
-        // Unlike Go, the tombstone of `at` itself gives way to a pair put after it in the same transaction.
+        // Unlike in etcd, a tombstone at `at` is dropped if the same transaction put the key again.
         while self.generations.len() > 1
             && (self.generations[0].revisions.last().unwrap().main < at
                 || self.generations[1].revisions.first().is_some_and(|r| r.main <= at))
@@ -135,7 +135,7 @@ fn collect(index: &KeyIndex, range: KeyRange<'_>, at: i64, limit: usize) -> Vec<
     found
 }
 
-/// Keys in few families, so that they share prefixes and heads and are prefixes of one another.
+/// Keys from a few families, so that they share prefixes and heads, and are prefixes of one another.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let family = prop_oneof![
         Just(b"".to_vec()),
@@ -181,7 +181,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn behaves_as_the_model(acts in proptest::collection::vec(act(), 1..120)) {
+    fn index_matches_the_model(acts in proptest::collection::vec(act(), 1..120)) {
         let (index, mut model) = (KeyIndex::new(), Model::default());
         let (mut main, mut compacted) = (1, 0);
         for act in acts {
@@ -196,7 +196,7 @@ proptest! {
                             model.keys.entry(key.clone()).or_default().put(revision);
                             let now = model.keys[&key].get(main).unwrap();
                             prop_assert_eq!(entered,
-                                Entered { created: now.created, version: now.version, previous: before });
+                                PutOutcome { created: now.created, version: now.version, previous: before });
                         } else {
                             let deleted = model.keys.get_mut(&key).is_some_and(|m| m.tombstone(revision));
                             prop_assert_eq!(index.tombstone(&key, revision).is_ok(), deleted);
@@ -244,26 +244,26 @@ proptest! {
                 prop_assert_eq!(again.get(key, at), history.get(at));
             }
         }
-        // A tombstone alone does not say the version of what it ended.
+        // A lone tombstone does not record the version of the generation that it ended.
         let lone = model.keys.values().any(|m| m.generations.len() > 1 && m.generations[0].revisions.len() == 1);
         prop_assert!(lone || again.equal(&index));
     }
 }
 
-/// An index built from what the database holds of the model's history.
+/// Restores an index from the records that the database would hold for the model.
 fn restored(model: &Model) -> KeyIndex {
     let mut entries = BTreeMap::new();
     for (key, history) in &model.keys {
         for (i, generation) in history.generations.iter().enumerate() {
             for (j, revision) in generation.revisions.iter().enumerate() {
-                let closing = j + 1 == generation.revisions.len() && i + 1 < history.generations.len();
+                let is_tombstone = j + 1 == generation.revisions.len() && i + 1 < history.generations.len();
                 let version = generation.version - (generation.revisions.len() - j - 1) as i64;
                 let put = Stored::Put {
                     created: generation.created,
                     version,
                     leased: leased(*revision),
                 };
-                entries.insert(*revision, (key.clone(), if closing { Stored::Tombstone } else { put }));
+                entries.insert(*revision, (key.clone(), if is_tombstone { Stored::Tombstone } else { put }));
             }
         }
     }
@@ -272,21 +272,21 @@ fn restored(model: &Model) -> KeyIndex {
     index
 }
 
-/// Deterministic noise.
-fn noise(state: &mut u64) -> u64 {
+/// A linear congruential generator.
+fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
     *state >> 33
 }
 
 #[test]
-fn a_tree_of_several_levels_stays_in_order() {
+fn multi_level_tree_keeps_its_invariants() {
     let (index, mut seed, mut main) = (KeyIndex::new(), 7, 1);
     let name = |n: u64| format!("/registry/pods/ns-{:02}/pod-{n:06}", n % 37).into_bytes();
     let mut live = BTreeMap::new();
     for _ in 0..30_000 {
         main += 1;
-        let key = name(noise(&mut seed) % 12_000);
-        if noise(&mut seed).is_multiple_of(3) {
+        let key = name(next_random(&mut seed) % 12_000);
+        if next_random(&mut seed).is_multiple_of(3) {
             assert_eq!(index.tombstone(&key, Revision::new(main, 0)).is_ok(), live.remove(&key).is_some());
         } else {
             index.put(&key, Revision::new(main, 0), false);
@@ -319,7 +319,7 @@ fn a_tree_of_several_levels_stays_in_order() {
     );
     index.state.read().tree.check();
     check(&live);
-    // Nearly all gone: the tree has to shrink.
+    // Delete nearly all keys, so that the tree shrinks.
     for key in live.keys().skip(20).cloned().collect::<Vec<_>>() {
         main += 1;
         index.tombstone(&key, Revision::new(main, 0)).unwrap();
@@ -338,20 +338,20 @@ fn a_tree_of_several_levels_stays_in_order() {
 }
 
 #[test]
-fn ascending_keys_fill_the_leaves() {
+fn counts_are_correct_after_ascending_inserts() {
     let index = KeyIndex::new();
     for n in 0..20_000 {
         index.put(format!("key-{n:08}").as_bytes(), Revision::new(n + 2, 0), false);
     }
     index.state.read().tree.check();
     assert_eq!(index.count(KeyRange::of(b"key-00001", b"key-00002"), 20_001), 1000);
-    // Half of them were not there yet.
+    // Half of the keys did not exist yet.
     assert_eq!(index.count(KeyRange::of(b"", b"\0"), 10_001), 10_000);
     assert_eq!(index.count(KeyRange::of(b"key-00019000", b"\0"), 19_501), 500);
 }
 
 #[test]
-fn ends_of_ranges() {
+fn range_ends_follow_etcd_conventions() {
     let index = KeyIndex::new();
     for (n, key) in [&b"\0"[..], b"a", b"a\0", b"b", b"\xff", b"\xff\xff"].into_iter().enumerate() {
         index.put(key, Revision::new(n as i64 + 2, 0), false);
@@ -375,7 +375,7 @@ fn ends_of_ranges() {
 }
 
 #[test]
-fn what_a_restart_may_find() {
+fn restore_accepts_edge_case_records() {
     let index = KeyIndex::new();
     let put = |created, version| Stored::Put {
         created,
@@ -383,7 +383,7 @@ fn what_a_restart_may_find() {
         leased: true,
     };
     let entries: [(&[u8], Revision, Stored); 4] = [
-        // A value lost its bytes to a revision bump: key "" (`docs/data-directory.md#revisions`).
+        // A revision bump leaves an empty record, which parses as key "" (`docs/data-directory.md#revisions`).
         (b"", Revision::new(3, 0), put(0, 0)),
         (b"gone", Revision::new(4, 0), Stored::Tombstone),
         (b"gone", Revision::new(5, 0), Stored::Tombstone),
@@ -404,7 +404,7 @@ fn what_a_restart_may_find() {
     let entered = index.put(b"kept", Revision::new(10, 0), false);
     assert_eq!(
         entered,
-        Entered {
+        PutOutcome {
             created: 6,
             version: 5_000_000_001,
             previous: Some(Revision::new(9, 2))

@@ -1,9 +1,9 @@
-//! Watch against a small store that keeps its history in a map.
+//! The harness of the watch tests: a small store that keeps its revisions in a map, and a client.
 
-mod growth;
-mod late;
+mod delivery;
 mod model;
-mod rules;
+mod scaling;
+mod semantics;
 mod threads;
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use prost::Message;
 
 use super::*;
 
-/// A store as watch sees it.
+/// The part of a store that watch needs.
 struct Store {
     hub: Arc<WatchHub>,
     history: BTreeMap<Revision, (bool, Bytes)>,
@@ -47,17 +47,17 @@ impl Store {
         }
     }
 
-    fn now(&self, key: &[u8]) -> Option<&KeyValue> {
+    fn current(&self, key: &[u8]) -> Option<&KeyValue> {
         self.keys.get(key)?.values().next_back()?.as_ref()
     }
 
-    /// Writes without pumping.
+    /// Writes without dispatching the events.
     fn write(&mut self, changes: &[Change<'_>]) -> i64 {
         let main = self.revision + 1;
         let mut events = Vec::new();
         for (key, value) in changes {
             let key = Bytes::copy_from_slice(key);
-            let before = self.now(&key).cloned();
+            let before = self.current(&key).cloned();
             let kv = match value {
                 None if before.is_none() => continue,
                 None => KeyValue {
@@ -98,17 +98,17 @@ impl Store {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> i64 {
         let revision = self.write(&[(key, Some(value))]);
-        self.hub.pump();
+        self.hub.dispatch();
         revision
     }
 
     fn delete(&mut self, key: &[u8]) -> i64 {
         let revision = self.write(&[(key, None)]);
-        self.hub.pump();
+        self.hub.dispatch();
         revision
     }
 
-    /// Compacts: only the newest version at or below `revision` stays of every key.
+    /// Of each key's versions at or below `revision`, keeps only the newest.
     fn compact(&mut self, revision: i64) {
         self.compacted = revision;
         self.hub.compacted(revision);
@@ -193,28 +193,28 @@ impl Client {
 
     /// One poll, as decoded from the wire.
     fn poll(&self, store: &dyn History) -> (Vec<WatchResponse>, Polled) {
-        let mut answers = Vec::new();
-        let polled = self.stream.poll(store, &header(), &mut answers).unwrap();
-        let decode = |answer: &WatchAnswer| {
+        let mut responses = Vec::new();
+        let polled = self.stream.poll(store, &header(), &mut responses).unwrap();
+        let decode = |raw: &RawWatchResponse| {
             let mut bytes = Vec::new();
-            answer.encode(&header(), &mut bytes);
-            assert_eq!(bytes.len(), answer.encoded_len(&header()));
+            raw.encode(&header(), &mut bytes);
+            assert_eq!(bytes.len(), raw.encoded_len(&header()));
             let response = WatchResponse::decode(bytes.as_slice()).unwrap();
             // Canonical: encoding it again gives the same bytes.
             assert_eq!(response.encode_to_vec(), bytes);
             assert_eq!(
                 response.header,
                 Some(ResponseHeader {
-                    revision: answer.revision,
+                    revision: raw.revision,
                     ..header()
                 })
             );
             response
         };
-        (answers.iter().map(decode).collect(), polled)
+        (responses.iter().map(decode).collect(), polled)
     }
 
-    /// All that is ready.
+    /// Polls until the stream is idle.
     fn receive(&self, store: &Store) -> Vec<WatchResponse> {
         self.receive_from(store)
     }
@@ -222,8 +222,8 @@ impl Client {
     fn receive_from(&self, store: &dyn History) -> Vec<WatchResponse> {
         let mut all = Vec::new();
         loop {
-            let (answers, polled) = self.poll(store);
-            all.extend(answers);
+            let (responses, polled) = self.poll(store);
+            all.extend(responses);
             if polled == Polled::Idle {
                 return all;
             }
@@ -244,8 +244,8 @@ fn watch(key: &'static [u8], range_end: &'static [u8]) -> WatchCreateRequest {
     }
 }
 
-/// Events in short: `k=v@rev`, `k-@rev`, with the value before in parentheses.
-fn short(events: &[EventPb]) -> Vec<String> {
+/// Formats a put as `k=v@rev` and a delete as `k-@rev`, with the previous value in parentheses.
+fn format_events(events: &[EventPb]) -> Vec<String> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let one = |event: &EventPb| {
         let kv = event.kv.as_ref().unwrap();
@@ -260,18 +260,18 @@ fn short(events: &[EventPb]) -> Vec<String> {
     events.iter().map(one).collect()
 }
 
-/// Answers in short: id, what they are, and their events.
-fn shorts(answers: &[WatchResponse]) -> Vec<String> {
-    let one = |answer: &WatchResponse| {
-        let mut parts = vec![answer.watch_id.to_string()];
-        parts.extend(answer.created.then(|| "created".to_owned()));
-        parts.extend(answer.canceled.then(|| "canceled".to_owned()));
-        parts.extend((answer.compact_revision != 0).then(|| format!("compacted {}", answer.compact_revision)));
-        parts.extend((!answer.cancel_reason.is_empty()).then(|| answer.cancel_reason.clone()));
-        parts.extend(answer.fragment.then(|| "fragment".to_owned()));
-        parts.extend(short(&answer.events));
-        parts.push(format!("rev {}", answer.header.as_ref().unwrap().revision));
+/// Formats each response as its watch ID, flags, events and revision.
+fn summarize(responses: &[WatchResponse]) -> Vec<String> {
+    let one = |response: &WatchResponse| {
+        let mut parts = vec![response.watch_id.to_string()];
+        parts.extend(response.created.then(|| "created".to_owned()));
+        parts.extend(response.canceled.then(|| "canceled".to_owned()));
+        parts.extend((response.compact_revision != 0).then(|| format!("compacted {}", response.compact_revision)));
+        parts.extend((!response.cancel_reason.is_empty()).then(|| response.cancel_reason.clone()));
+        parts.extend(response.fragment.then(|| "fragment".to_owned()));
+        parts.extend(format_events(&response.events));
+        parts.push(format!("rev {}", response.header.as_ref().unwrap().revision));
         parts.join(" ")
     };
-    answers.iter().map(one).collect()
+    responses.iter().map(one).collect()
 }

@@ -1,5 +1,5 @@
-//! Whole groups of nodes in one thread: commands make them tick, campaign, propose, work and talk, and print all that
-//! raft says meanwhile.
+//! Go raft's interaction test environment: script commands drive a single-threaded cluster, and print its log lines and
+//! messages.
 
 mod network;
 mod nodes;
@@ -15,13 +15,13 @@ use crate::datadriven::Case;
 use nodes::Node;
 use output::Output;
 
-/// A node's place in the environment: its id less one.
+/// A node's position in `Environment::nodes`: its ID minus one.
 type NodeIndex = usize;
 
 #[derive(Default)]
 pub struct Environment {
     nodes: Vec<Node>,
-    /// In flight, in the order in which they were sent.
+    /// Messages in flight, in the order in which they were sent.
     messages: Vec<Message>,
     output: Output,
 }
@@ -30,7 +30,7 @@ impl Environment {
     pub fn handle(&mut self, case: &Case) -> String {
         let _ = self.output.take();
         if let Err(error) = self.command(case) {
-            // Errors are shown whatever the level is.
+            // Errors are shown at every log level.
             if self.output.is_silent() {
                 return error;
             }
@@ -59,13 +59,13 @@ impl Environment {
                 let [from, to] = ["from", "to"].map(|key| case.arg(key).expect("from= and to=").value::<u64>());
                 self.nodes[from as usize - 1].raw.transfer_leader(to);
             }
-            _ => return self.command_to_node(case, case.key::<NodeIndex>(0) - 1),
+            _ => return self.node_command(case, case.key::<NodeIndex>(0) - 1),
         }
         Ok(())
     }
 
-    /// Commands whose first argument is the node that they are for.
-    fn command_to_node(&mut self, case: &Case, at: NodeIndex) -> Result<(), String> {
+    /// Runs a command whose first argument is a node ID.
+    fn node_command(&mut self, case: &Case, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         match case.command.as_str() {
             "campaign" => return node.raw.campaign().map_err(|error| error.to_string()),
@@ -105,7 +105,7 @@ impl Environment {
         Ok(())
     }
 
-    fn named(&self, case: &Case) -> Vec<NodeIndex> {
+    fn named_nodes(&self, case: &Case) -> Vec<NodeIndex> {
         case.keys::<NodeIndex>().into_iter().map(|id| id - 1).collect()
     }
 

@@ -1,4 +1,4 @@
-//! Messages between the nodes: delivered, dropped, or until nothing is left to do.
+//! The commands that deliver, drop and inject messages, and `stabilize`.
 
 use api::pb::raftpb::{Message, MessageType};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage, describe};
@@ -6,7 +6,7 @@ use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Storage, describe};
 use super::{Environment, NodeIndex};
 use crate::datadriven::Case;
 
-/// Messages to `id` are delivered, or lost. What a node sends to itself is never lost.
+/// Selects the messages to `id` for delivery, or for dropping. Local messages are never dropped.
 #[derive(Clone, Copy)]
 pub struct Recipient {
     pub id: u64,
@@ -14,7 +14,7 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    fn takes(&self, message: &Message, kind: Option<MessageType>) -> bool {
+    fn selects(&self, message: &Message, kind: Option<MessageType>) -> bool {
         message.to() == self.id && !(self.drop && is_local(message)) && kind.is_none_or(|kind| message.r#type() == kind)
     }
 }
@@ -48,14 +48,14 @@ impl Environment {
         Ok(())
     }
 
-    /// Handles what is in flight to one node and gives back how many messages that were.
+    /// Delivers or drops the messages in flight to one node, and returns their number.
     fn deliver(&mut self, kind: Option<MessageType>, recipient: Recipient) -> usize {
-        let (taken, left) = std::mem::take(&mut self.messages)
+        let (selected, remaining) = std::mem::take(&mut self.messages)
             .into_iter()
-            .partition::<Vec<_>, _>(|message| recipient.takes(message, kind));
-        self.messages = left;
-        let count = taken.len();
-        for message in taken {
+            .partition::<Vec<_>, _>(|message| recipient.selects(message, kind));
+        self.messages = remaining;
+        let count = selected.len();
+        for message in selected {
             if recipient.drop {
                 self.output.write("dropped: ");
             }
@@ -64,21 +64,21 @@ impl Environment {
                 continue;
             }
             let at = recipient.id as usize - 1;
-            if let Err(refusal) = self.nodes[at].raw.step(message) {
-                self.output.line(refusal);
+            if let Err(error) = self.nodes[at].raw.step(message) {
+                self.output.line(error);
             }
         }
         count
     }
 
-    /// `stabilize 1 2 log-level=none`: handles Ready, messages and the threads' work of the nodes named, or of all,
-    /// until nothing is left to do.
+    /// `stabilize 1 2 log-level=none`: processes `Ready`, messages and storage work until the nodes are idle. Without
+    /// IDs, it covers all nodes.
     pub fn stabilize_named(&mut self, case: &Case) -> Result<(), String> {
         let before = self.output.threshold();
         if let Some(level) = case.arg("log-level") {
             self.output.set_level(&level.value::<String>())?;
         }
-        let mut named = self.named(case);
+        let mut named = self.named_nodes(case);
         if named.is_empty() {
             named = (0..self.nodes.len()).collect();
         }
@@ -102,7 +102,7 @@ impl Environment {
                     id: at as u64 + 1,
                     drop: false,
                 };
-                if self.messages.iter().any(|message| recipient.takes(message, None)) {
+                if self.messages.iter().any(|message| recipient.selects(message, None)) {
                     self.output.line(format_args!("> {} receiving messages", at + 1));
                     self.indented(|env| env.deliver(None, recipient));
                     done = false;
@@ -132,7 +132,7 @@ impl Environment {
         }
     }
 
-    /// `send-snapshot 1 3`: puts a snapshot from the first to the second into flight.
+    /// `send-snapshot 1 3`: queues a snapshot from node 1 to node 3.
     pub fn send_snapshot(&mut self, case: &Case) -> Result<(), String> {
         let (from, to): (usize, u64) = (case.key(0), case.key(1));
         let sender = &self.nodes[from - 1].raw;

@@ -1,4 +1,5 @@
-//! The nodes of a script: raft over a log in memory, with an application that appends each entry's data to what it has.
+//! The nodes of a script. Each has an in-memory Raft log, and an application that concatenates the data of applied
+//! entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,27 +12,27 @@ use raft::{Config, MemoryStorage, NO_LIMIT, RawNode, ReadOnlyOption, Storage, St
 use super::{Environment, NodeIndex};
 use crate::datadriven::Case;
 
-/// One node, with the work that its append and apply threads have before them.
+/// A node, and the queues of its append and apply threads.
 pub struct Node {
-    pub raw: RawNode<Stored>,
+    pub raw: RawNode<ScriptStorage>,
     pub config: Config,
     pub append_work: VecDeque<Message>,
     pub apply_work: VecDeque<Message>,
 }
 
-/// A log in memory that gives out the application's newest state when it is asked for a snapshot.
-pub struct Stored {
+/// An in-memory storage whose snapshot is always the application's latest state.
+pub struct ScriptStorage {
     pub memory: MemoryStorage,
     /// The application's state after each entry applied.
     pub history: Vec<Snapshot>,
 }
 
-impl Stored {
+impl ScriptStorage {
     fn newest(&self) -> &Snapshot {
-        self.history.last().expect("begins with the snapshot that the node began with")
+        self.history.last().expect("history starts with the initial snapshot")
     }
 
-    /// What the append thread does.
+    /// The work of the append thread.
     pub fn append(
         &mut self,
         state: Option<HardState>,
@@ -41,18 +42,18 @@ impl Stored {
         if let Some(state) = state {
             self.memory.set_hard_state(state);
         }
-        let stored = match snapshot {
+        let result = match snapshot {
             Some(_) if !entries.is_empty() => {
                 return Err("can't apply snapshot and entries at the same time".to_owned());
             }
             Some(snapshot) => self.memory.apply_snapshot(snapshot),
             None => self.memory.append(entries),
         };
-        stored.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 }
 
-impl Storage for Stored {
+impl Storage for ScriptStorage {
     fn initial_state(&self) -> Result<(HardState, ConfState), StorageError> {
         self.memory.initial_state()
     }
@@ -79,7 +80,7 @@ impl Storage for Stored {
 }
 
 impl Node {
-    /// What the apply thread does: changes of the configuration take effect, everything goes into the history.
+    /// The work of the apply thread: applies configuration changes, and records the state after each entry.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries {
             let data = entry.data.clone().unwrap_or_default();
@@ -118,7 +119,7 @@ fn decode<M: prost::Message + Default>(data: Bytes) -> Result<M, String> {
 impl Environment {
     /// `add-nodes <count> voters=(1,2,3) learners=(4,5) index=2 content=foo async-storage-writes=true`
     pub fn add_nodes(&mut self, case: &Case) -> Result<(), String> {
-        let mut config = self.plain_config();
+        let mut config = self.default_config();
         let mut members = ConfState::default();
         let mut index = 0;
         let mut content = Bytes::new();
@@ -150,11 +151,11 @@ impl Environment {
                 memory.apply_snapshot(snapshot.clone()).map_err(|error| error.to_string())?;
             }
             config.id = self.nodes.len() as u64 + 1;
-            let stored = Stored {
+            let storage = ScriptStorage {
                 memory,
                 history: vec![snapshot.clone()],
             };
-            let raw = RawNode::new(config.clone(), stored).map_err(|error| error.to_string())?;
+            let raw = RawNode::new(config.clone(), storage).map_err(|error| error.to_string())?;
             self.nodes.push(Node {
                 raw,
                 config: config.clone(),
@@ -165,8 +166,7 @@ impl Environment {
         Ok(())
     }
 
-    /// `restart <id>`: what its threads have not done is gone, and so is the application's state. It begins anew from
-    /// the stored snapshot.
+    /// `restart <id>`: discards queued storage work and the application's state, and restarts from the stored snapshot.
     pub fn restart(&mut self, at: NodeIndex) -> Result<(), String> {
         let node = &mut self.nodes[at];
         let memory = node.raw.storage().memory.clone();
@@ -174,15 +174,15 @@ impl Environment {
         node.config.applied = snapshot.metadata.as_ref().map_or(0, SnapshotMetadata::index);
         node.append_work.clear();
         node.apply_work.clear();
-        let stored = Stored {
+        let storage = ScriptStorage {
             memory,
             history: vec![snapshot],
         };
-        node.raw = RawNode::new(node.config.clone(), stored).map_err(|error| error.to_string())?;
+        node.raw = RawNode::new(node.config.clone(), storage).map_err(|error| error.to_string())?;
         Ok(())
     }
 
-    fn plain_config(&self) -> Config {
+    fn default_config(&self) -> Config {
         Config {
             election_ticks: 3,
             heartbeat_ticks: 1,

@@ -1,4 +1,4 @@
-//! What a command prints: raft's log lines and the environment's own, behind one level.
+//! A command's output: the nodes' log lines and the environment's own text, filtered by one log level.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,7 +15,7 @@ struct Inner {
     threshold: Threshold,
 }
 
-/// Lines below it are dropped. `Silent` drops the environment's own lines too.
+/// The minimum level of printed lines. `Silent` also drops the environment's own text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Threshold {
     From(Level),
@@ -39,7 +39,7 @@ const NAMES: [(&str, Threshold); 6] = [
 
 impl Output {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub fn write(&self, text: &str) {
@@ -69,7 +69,7 @@ impl Output {
         self.inner().threshold = threshold;
     }
 
-    /// Sets the level by its name, in capitals or not.
+    /// Sets the level by its case-insensitive name.
     pub fn set_level(&self, name: &str) -> Result<(), String> {
         let named = NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         let (_, threshold) = named.ok_or("log levels must be either of [DEBUG INFO WARN ERROR FATAL NONE]")?;
@@ -77,7 +77,7 @@ impl Output {
         Ok(())
     }
 
-    /// Takes away what was printed, so that the lines to come can be indented.
+    /// Sets aside the output so far, so that `end_indent` indents only what follows.
     pub fn begin_indent(&self) -> String {
         self.take()
     }
@@ -97,7 +97,7 @@ impl Logger for Output {
     fn log(&self, level: Level, line: fmt::Arguments<'_>) {
         let threshold = Threshold::From(level);
         let mut inner = self.inner();
-        if matches!(inner.threshold, Threshold::From(least) if least <= level) {
+        if matches!(inner.threshold, Threshold::From(minimum) if minimum <= level) {
             let (name, _) = NAMES.iter().find(|(_, of)| *of == threshold).expect("every level has a name");
             inner.text.push_str(&format!("{name} {line}\n"));
         }

@@ -1,4 +1,4 @@
-//! The member as the transport sees it: where messages, failures and snapshots of peers go.
+//! Implements `peer::Host`: passes the peers' messages, failures and snapshots to the member.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,26 +11,26 @@ use bytes::Bytes;
 use member::database::DatabaseFile;
 use member::replicate::Input;
 use member::snapshot::Incoming;
-use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Reception, Refusal};
+use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, StreamVerdict};
 use tokio::sync::{Notify, mpsc};
 use world::DynDisk;
 
 use crate::node::Node;
-use crate::peers::removal::{Noted, RemovalMonitor};
-use crate::threads::{RaftCommand, apply_at_once};
+use crate::peers::removal::{ReceptionReport, RemovalMonitor};
+use crate::threads::{RaftCommand, step_and_apply_inline};
 
-/// What the transport is given of the member.
+/// The transport's access to the member.
 pub struct MemberHost {
     pub node: Arc<Node>,
     pub disk: DynDisk,
     pub snap_dir: PathBuf,
     pub removal: Arc<RemovalMonitor>,
-    /// Messages were laid down for the replicator.
+    /// Signals that messages are queued for the replicator.
     pub arrived: Notify,
 }
 
 impl MemberHost {
-    fn hand_over(&self, message: Message) -> Result<(), Refusal> {
+    fn enqueue(&self, message: Message) -> Result<(), Refusal> {
         if self.node.raft().waiting() >= RECEIVE_QUEUE {
             return Err(Refusal::Full);
         }
@@ -39,24 +39,24 @@ impl MemberHost {
         Ok(())
     }
 
-    /// Runs beside the tasks that read what peers send, and has its turn when each of them has laid down all that had
-    /// arrived: then it is one batch. Driven in place, if the replicator rests: this thread is awake.
-    pub(super) async fn attend(self: Arc<Self>) {
+    /// Runs on the peers thread after the reader tasks have queued all available messages, so that these form one
+    /// batch. It steps an idle replicator in place, which saves waking another thread.
+    pub(super) async fn flush_inbound(self: Arc<Self>) {
         loop {
             self.arrived.notified().await;
-            apply_at_once(&self.node, || self.node.raft().flush());
+            step_and_apply_inline(&self.node, || self.node.raft().flush());
         }
     }
 }
 
 impl Host for MemberHost {
     fn process(&self, message: Message) -> Result<(), Refusal> {
-        self.hand_over(message)
+        self.enqueue(message)
     }
 
-    /// The replicator never waits, for a leader neither: one queue is enough.
+    /// The replicator never blocks, even without a leader, so proposals need no separate queue.
     fn propose(&self, message: Message) -> Result<(), Refusal> {
-        self.hand_over(message)
+        self.enqueue(message)
     }
 
     fn is_removed(&self, id: MemberId) -> bool {
@@ -79,27 +79,35 @@ impl Host for MemberHost {
         self.node.raft().send(RaftCommand::Input(Input::SnapshotSent(id, arrived)));
     }
 
-    fn received(&self, peer: MemberId, at: &PeerUrl, reception: Reception) {
-        let led = self.node.progress().leader_seen_at().is_some();
-        self.removal.note(peer, at, Noted { reception, led });
+    fn received(&self, peer: MemberId, at: &PeerUrl, reception: StreamVerdict) {
+        let had_leader = self.node.progress().leader_seen_at().is_some();
+        self.removal.note(
+            peer,
+            at,
+            ReceptionReport {
+                reception,
+                led: had_leader,
+            },
+        );
     }
 
     fn receive_snapshot<'a>(&'a self, message: &'a Message, image: ImageReader) -> BoxFuture<'a, io::Result<u64>> {
         let incoming = Incoming::new(message.snapshot.clone().unwrap_or_default());
         Box::pin(async move {
-            let size = self.store(incoming.index().0, image).await?;
-            self.check(incoming).await?;
+            let size = self.save_snapshot(incoming.index().0, image).await?;
+            self.verify_snapshot(incoming).await?;
             Ok(size)
         })
     }
 }
 
-/// Chunks of an image that wait for the disk.
-const IMAGE_QUEUE: usize = 8;
+/// The maximum number of received snapshot chunks that wait for the disk.
+const MAX_QUEUED_CHUNKS: usize = 8;
 
 impl MemberHost {
-    /// Whether the image is what the message says, before raft hears of it. What is not goes away.
-    async fn check(&self, incoming: Incoming) -> io::Result<()> {
+    /// Verifies the received database against the message's snapshot before Raft sees the message. An invalid file is
+    /// deleted.
+    async fn verify_snapshot(&self, incoming: Incoming) -> io::Result<()> {
         let file = DatabaseFile {
             disk: self.disk.clone(),
             snap_dir: self.snap_dir.clone(),
@@ -107,7 +115,7 @@ impl MemberHost {
         };
         let checking = tokio::task::spawn_blocking(move || {
             incoming.check(&file).map_err(|error| {
-                // If this fails, it is passed over at the next start, and overtaken by a later disk snapshot.
+                // If this fails, the next startup ignores the file, and a later disk snapshot supersedes it.
                 let _ = file.disk.remove_file(&file.received(incoming.index().0));
                 io::Error::other(error)
             })
@@ -115,12 +123,12 @@ impl MemberHost {
         checking.await.map_err(io::Error::other)?
     }
 
-    /// Writes an image beside the database, under the name by which its installation finds it.
-    async fn store(&self, index: u64, mut image: ImageReader) -> io::Result<u64> {
-        let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(IMAGE_QUEUE);
+    /// Writes the received database to the snap directory, under the name that the install looks for.
+    async fn save_snapshot(&self, index: u64, mut image: ImageReader) -> io::Result<u64> {
+        let (sender, mut chunks) = mpsc::channel::<Option<Bytes>>(MAX_QUEUED_CHUNKS);
         let (disk, snap_dir) = (self.disk.clone(), self.snap_dir.clone());
         let number = self.node.ids().next();
-        let (metrics, begun) = (self.node.metrics().clone(), Instant::now());
+        let (metrics, started) = (self.node.metrics().clone(), Instant::now());
         let writing = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut file = wal::ReceivedDatabase::begin(&disk, snap_dir, index, number).map_err(io::Error::other)?;
             loop {
@@ -130,34 +138,34 @@ impl MemberHost {
                         let written = Instant::now();
                         let size = file.finish().map_err(io::Error::other)?;
                         metrics.snap_db_fsync_duration_seconds.observe_duration(written.elapsed());
-                        metrics.snap_db_save_total_duration_seconds.observe_duration(begun.elapsed());
+                        metrics.snap_db_save_total_duration_seconds.observe_duration(started.elapsed());
                         return Ok(size);
                     }
-                    // The sender broke off: what is there is not the image.
+                    // The stream ended without its end marker, so the file is incomplete.
                     None => return Err(io::ErrorKind::UnexpectedEof.into()),
                 }
             }
         });
-        let mut broken = None;
+        let mut read_error = None;
         while let Some(chunk) = image.chunk().await {
             match chunk {
                 Ok(chunk) => {
                     if sender.send(Some(chunk)).await.is_err() {
-                        // The writer has failed, and says so below.
+                        // The writer has failed. Its error is returned below.
                         break;
                     }
                 }
                 Err(error) => {
-                    broken = Some(error);
+                    read_error = Some(error);
                     break;
                 }
             }
         }
-        if broken.is_none() {
+        if read_error.is_none() {
             let _ = sender.send(None).await;
         }
         drop(sender);
         let written = writing.await.map_err(io::Error::other)?;
-        broken.map_or(written, Err)
+        read_error.map_or(written, Err)
     }
 }

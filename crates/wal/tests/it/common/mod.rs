@@ -1,5 +1,5 @@
-//! Fixtures made by real Go etcd, unpacked onto a disk in memory.
-#![allow(dead_code)] // each test target uses a part
+//! Fixtures written by Go etcd, unpacked onto an in-memory disk.
+#![allow(dead_code)] // Each test module uses a subset.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn gunzip(path: &Path) -> Vec<u8> {
     content
 }
 
-/// A recorded data directory: the folders of its one member, or of each.
+/// The data directories of one recorded member or cluster.
 pub struct Fixture {
     pub disk: SimDisk,
     pub dyn_disk: DynDisk,
@@ -51,11 +51,11 @@ pub fn unpack(name: &str) -> Fixture {
     Fixture { disk, dyn_disk }
 }
 
-/// The fixture unpacked last: the members of a set come one after the other.
+/// Caches the last unpacked fixture, because the golden files of a cluster's members are consecutive.
 #[derive(Default)]
-pub struct Unpacked(Option<(String, Fixture)>);
+pub struct FixtureCache(Option<(String, Fixture)>);
 
-impl Unpacked {
+impl FixtureCache {
     /// Not for tests that change the disk.
     pub fn get(&mut self, name: &str) -> &Fixture {
         if self.0.as_ref().is_none_or(|(last, _)| last != name) {
@@ -65,16 +65,16 @@ impl Unpacked {
     }
 }
 
-/// A recording: `name` of the fixture, the member's folder, and the lines.
-pub struct Recording {
+/// The expected dump of one member's files. `name` is the fixture, and `member` the member's directory in it.
+pub struct GoldenFile {
     pub label: String,
     pub name: String,
     pub member: PathBuf,
     pub lines: Vec<Value>,
 }
 
-/// All `<fixture>[.mN].jsonl.gz` of `wal` or `snap`.
-pub fn recordings(kind: &str) -> Vec<Recording> {
+/// Loads all `<fixture>[.mN].jsonl.gz` files of a `kind`, which is `wal` or `snap`.
+pub fn golden_files(kind: &str) -> Vec<GoldenFile> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(fixture_dir(kind)).unwrap() {
         let path = entry.unwrap().path();
@@ -96,7 +96,7 @@ pub fn recordings(kind: &str) -> Vec<Recording> {
         };
         let text = String::from_utf8(gunzip(&path)).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        all.push(Recording {
+        all.push(GoldenFile {
             label,
             name,
             member,
@@ -104,7 +104,7 @@ pub fn recordings(kind: &str) -> Vec<Recording> {
         });
     }
     all.sort_by(|a, b| a.label.cmp(&b.label));
-    assert!(all.len() > 40, "only {} recordings", all.len());
+    assert!(all.len() > 40, "only {} golden files", all.len());
     all
 }
 
@@ -121,7 +121,7 @@ pub fn hex(value: &Value) -> u64 {
     u64::from_str_radix(value.as_str().unwrap(), 16).unwrap()
 }
 
-/// Numbers are JSON numbers here, big ones may be texts.
+/// Panics unless `value` is an unsigned JSON integer.
 pub fn num(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is a number"))
 }
