@@ -1,4 +1,4 @@
-"""Writes format 2 segments as docs/backup-format.md specifies them, with no code from the product."""
+"""Writes format 2 segments as docs/internals/backup-format.md specifies them, with no code from the product."""
 
 import hashlib
 import json

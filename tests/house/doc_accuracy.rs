@@ -1,5 +1,5 @@
 //! Checks the documentation against the source: the paths in ARCHITECTURE.md and README.md, the numbers in
-//! `docs/limits.md`, and the ignored flags in `docs/differences.md`.
+//! `docs/internals/limits.md`, and the ignored flags in `docs/reference/differences.md`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -71,7 +71,7 @@ fn constant_value(source: &str, name: &str) -> Option<u64> {
 
 #[test]
 fn documented_limits_match_the_source() {
-    let text = read("docs/limits.md");
+    let text = read("docs/internals/limits.md");
     let rows = text.lines().filter(|line| line.starts_with("| ") && line.contains('`'));
     let mut checked = 0;
     for row in rows {
@@ -87,10 +87,10 @@ fn documented_limits_match_the_source() {
             checked += 1;
         }
     }
-    assert!(checked >= 15, "too few limits were found in docs/limits.md");
+    assert!(checked >= 15, "too few limits were found in docs/internals/limits.md");
 }
 
-/// Flags that no code reads are still accepted, so that existing scripts work. `docs/differences.md` must list them.
+/// Flags that no code reads are still accepted, so that existing scripts work. `docs/reference/differences.md` must list them.
 #[test]
 fn ignored_flags_are_documented() {
     fn collect(dir: &Path, code: &mut String) {
@@ -121,11 +121,11 @@ fn ignored_flags_are_documented() {
     // `v2_deprecation` has no effect in etcd either.
     let unused = names.iter().filter(|name| !used.contains(*name) && **name != "v2_deprecation");
     let flags: Vec<String> = unused.map(|name| format!("`--{}`", name.replace('_', "-"))).collect();
-    let page = read("docs/differences.md");
+    let page = read("docs/reference/differences.md");
     let undocumented: Vec<&String> = flags.iter().filter(|flag| !page.contains(*flag)).collect();
     assert!(
         !flags.is_empty() && undocumented.is_empty(),
-        "docs/differences.md lacks {undocumented:?}"
+        "docs/reference/differences.md lacks {undocumented:?}"
     );
 }
 

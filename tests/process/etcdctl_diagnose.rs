@@ -1,4 +1,4 @@
-//! `etcdctl doctor` and `top --once`, and `etcdutl snapshot usage`. `tests/doctor` checks the findings.
+//! `etcdctl doctor` and `top --once`, and `etcdutl snapshot usage`. `tests/go/cmd/doctor` checks the findings.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,5 +1,5 @@
 //! Continuous backups: snapshot files as `etcdctl snapshot save` writes them, and segments of committed Raft entries
-//! between them. `docs/backup.md` states the invariants, and `docs/backup-format.md` the format.
+//! between them. `docs/internals/backup-format.md#invariants` states the invariants, and `docs/internals/backup-format.md` the format.
 //!
 //! | module | its job |
 //! | --- | --- |

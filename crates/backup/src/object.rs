@@ -1,5 +1,5 @@
 //! Object names. A name holds everything that members need to know about an object, because they can list a target
-//! but cannot decrypt it. `docs/backup-format.md` specifies the names.
+//! but cannot decrypt it. `docs/internals/backup-format.md` specifies the names.
 
 use std::fmt;
 

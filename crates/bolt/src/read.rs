@@ -49,7 +49,7 @@ impl ReadTx {
         self.version.handle.page_size
     }
 
-    /// Passes the database image (`docs/data-directory.md#snapshot-files`) to `chunk` in order, exactly
+    /// Passes the database image (`docs/internals/data-directory.md#snapshot-files`) to `chunk` in order, exactly
     /// [`ReadTx::size`] bytes.
     ///
     /// # Errors

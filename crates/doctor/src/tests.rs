@@ -1,4 +1,4 @@
-//! Rules on constructed evidence. `tests/doctor` injects the faults into real clusters.
+//! Rules on constructed evidence. `tests/go/cmd/doctor` injects the faults into real clusters.
 
 use api::pb::quorate::*;
 

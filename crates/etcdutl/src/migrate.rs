@@ -1,5 +1,5 @@
 //! `migrate`: changes the storage version in a data directory's database for another version of etcd
-//! (`docs/data-directory.md#versions`).
+//! (`docs/internals/data-directory.md#versions`).
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
 //! HashKV: a checksum of the readable history up to a revision, which is equal on all members
-//! (`docs/data-directory.md#hashes`).
+//! (`docs/internals/data-directory.md#hashes`).
 
 use std::ops::ControlFlow;
 

@@ -38,7 +38,7 @@ pub struct Malformed;
 
 impl<'a> Kv<'a> {
     /// Parses a stored pair without copying. Empty input is valid, because a restore with a revision bump writes such a
-    /// record (`docs/data-directory.md#snapshot-files`).
+    /// record (`docs/internals/data-directory.md#snapshot-files`).
     pub fn parse(bytes: &'a [u8]) -> Result<Kv<'a>, Malformed> {
         let mut kv = Kv::default();
         let mut fields = Fields { bytes, at: 0 };

@@ -1,4 +1,4 @@
-//! The WAL record format: framing, record fields, and the rolling CRC (`docs/data-directory.md#records`).
+//! The WAL record format: framing, record fields, and the rolling CRC (`docs/internals/data-directory.md#records`).
 //!
 //! The encoder is handwritten for two reasons. It encodes each entry once, directly into the write buffer. It also
 //! writes every scalar field, even if zero, as etcd 3.5 and 3.6 do and expect.
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(Frame::decode(0x7f00_0000_0000_0001), Frame { len: 1, pad: 0 });
     }
 
-    /// The expected bytes are from etcd's test data. See `docs/data-directory.md#records`.
+    /// The expected bytes are from etcd's test data. See `docs/internals/data-directory.md#records`.
     #[test]
     fn segment_header_matches_etcd() {
         let mut encoder = Encoder::new(0);

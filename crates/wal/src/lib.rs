@@ -1,4 +1,4 @@
-//! The write-ahead log and the `.snap` files, in the format of etcd 3.5 to 3.7 (`docs/data-directory.md`).
+//! The write-ahead log and the `.snap` files, in the format of etcd 3.5 to 3.7 (`docs/internals/data-directory.md`).
 //!
 //! Raft entries and hard state are appended here, and must be synced before they are acknowledged. The crate is
 //! synchronous code over `world::Disk`: it starts no thread and reads no clock. The caller (the `log` thread) decides

@@ -2,7 +2,7 @@
 //!
 //! A zero length field or the end of the file ends a segment. In the last segment, a record is a torn write
 //! (`UnexpectedEof`) if it extends past the end of the file, or if it fails its CRC and one of its 512-byte sectors is
-//! all zeros. See `docs/data-directory.md#torn-writes`.
+//! all zeros. See `docs/internals/data-directory.md#torn-writes`.
 //!
 //! Mistaking corruption for the end of the WAL would truncate all later records, so an apparent end must pass two
 //! checks:

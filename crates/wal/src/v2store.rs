@@ -1,5 +1,5 @@
 //! The v2 store's JSON, in which etcd 3.5 and 3.6 keep the membership in `.snap` files and in MsgSnap
-//! (`docs/data-directory.md#membership-in-snap-files`).
+//! (`docs/internals/data-directory.md#membership-in-snap-files`).
 //!
 //! The output is byte for byte what etcd 3.6 and 3.7 write for the same membership: a fresh store in which each member,
 //! each removed member and the cluster version was set once. An incomplete store would destroy the membership after a

@@ -105,7 +105,7 @@ fn documented_flags_exist() {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
             // A flag without a command may belong to any of ours. The testing page also has the flags of test tools.
-            if let Some(flag) = line.strip_prefix("--").filter(|_| !page.ends_with("docs/testing.md")) {
+            if let Some(flag) = line.strip_prefix("--").filter(|_| !page.ends_with("docs/internals/testing.md")) {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
                 found.extend((!everywhere.contains(flag)).then(|| format!("--{flag}")));
             }
@@ -131,7 +131,7 @@ fn detects_unknown_flags() {
 
 fn differences() -> String {
     let mut pages = pages().into_iter();
-    pages.find(|(page, _)| page.ends_with("docs/differences.md")).expect("the page").1
+    pages.find(|(page, _)| page.ends_with("docs/reference/differences.md")).expect("the page").1
 }
 
 /// etcd's users look up unfamiliar flags on that page.
@@ -144,7 +144,7 @@ fn differences_page_lists_flags_that_etcd_lacks() {
         .map(|flag| flag.name)
         .filter(|name| !page.contains(&format!("`--{name}")))
         .collect();
-    assert!(missing.is_empty(), "docs/differences.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/differences.md lacks {missing:?}");
 }
 
 /// Some metrics exist only so that etcd's dashboards find them. The page must say which ones never change.
@@ -160,14 +160,14 @@ fn differences_page_lists_constant_metrics() {
     let wrong: Vec<&str> = names
         .filter(|name| row.contains(&format!("`{name}`")) == is_idle(&format!("go_memstats_{name}")))
         .collect();
-    assert!(wrong.is_empty(), "docs/differences.md is wrong on go_memstats_: {wrong:?}");
+    assert!(wrong.is_empty(), "docs/reference/differences.md is wrong on go_memstats_: {wrong:?}");
     // The proxy's metrics are zero on etcd members too.
     let documented = ["go_memstats_", "go_gc_", "etcd_debugging_store_", "etcd_grpc_proxy_"];
     let names = IDLE.iter().flat_map(|(_, names)| *names);
     let undocumented: Vec<_> = names
         .filter(|name| !documented.iter().any(|prefix| name.starts_with(prefix)))
         .collect();
-    assert!(undocumented.is_empty(), "docs/differences.md lacks {undocumented:?}");
+    assert!(undocumented.is_empty(), "docs/reference/differences.md lacks {undocumented:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The keys and encodings of etcd's small buckets, which are all except `key` (`docs/data-directory.md#database`).
+//! The keys and encodings of etcd's small buckets, which are all except `key` (`docs/internals/data-directory.md#database`).
 //!
 //! Encoders produce the same bytes as etcd. Decoders accept what any etcd release may have written, such as other field
 //! orders and unknown fields. They report corruption with an error that names the bucket and the key. Acting on the

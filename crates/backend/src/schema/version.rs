@@ -1,4 +1,4 @@
-//! The storage version: the etcd release whose schema the database follows (`docs/data-directory.md#versions`).
+//! The storage version: the etcd release whose schema the database follows (`docs/internals/data-directory.md#versions`).
 
 use std::fmt;
 use std::str::FromStr;

@@ -108,7 +108,7 @@ impl Applier {
     }
 
     /// Migrates the database to the storage version that matches the cluster version
-    /// (`docs/data-directory.md#versions`). Each member does so locally, without a Raft entry.
+    /// (`docs/internals/data-directory.md#versions`). Each member does so locally, without a Raft entry.
     pub(super) fn follow_cluster_version(&mut self) -> Result<(), ApplyError> {
         let Some(cluster) = self.parts.cluster.version() else {
             return Ok(());

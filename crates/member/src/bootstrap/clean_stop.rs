@@ -1,4 +1,4 @@
-//! Proof that the page cache equals the disk, so that startup need not drop it (`docs/data-directory.md#clean-stop`).
+//! Proof that the page cache equals the disk, so that startup need not drop it (`docs/internals/data-directory.md#clean-stop`).
 //!
 //! Only a failed or missing sync makes the two differ. A member that stops with all writes synced records the stamps of
 //! the files that it was writing. Any later write changes a stamp, also one by etcd or a tool that ignores the record.

@@ -1,5 +1,5 @@
 //! `--force-new-cluster`: rewrites the end of the WAL so that this member forms a cluster of its own
-//! (`docs/data-directory.md#forced-new-clusters`).
+//! (`docs/internals/data-directory.md#forced-new-clusters`).
 //!
 //! The other members must be permanently gone. The driver checks that first, and nothing is written before it has.
 //! Their removals are written as committed although no quorum agreed, so a surviving member must never be started

@@ -1,6 +1,6 @@
 //! Opens or creates a data directory, and builds the member's state machines from it.
 //!
-//! `docs/data-directory.md#startup` and `docs/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
+//! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
 //! hang, or start with acknowledged writes lost, startup fails with advice.
 
 mod clean_stop;
@@ -233,7 +233,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         applied: database.backend.consistent_index(),
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
         // As of the consistent index: the applier skips the changes up to it, and replays later ones
-        // (`docs/data-directory.md#startup`).
+        // (`docs/internals/data-directory.md#startup`).
         conf_state: database.state.conf_state(),
         tick: config.tick,
         election_ticks: config.election_ticks,

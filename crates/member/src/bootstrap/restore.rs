@@ -1,5 +1,5 @@
 //! Writes the WAL and the `.snap` file of a member that is restored from a snapshot
-//! (`docs/data-directory.md#snapshot-files`).
+//! (`docs/internals/data-directory.md#snapshot-files`).
 //!
 //! `etcdutl` writes these first, and moves the database into place last. The WAL starts after a disk snapshot, so both
 //! Quorate and etcd refuse to start on an unfinished restore: the database with that snapshot's data is missing.

@@ -138,7 +138,7 @@ impl MemberChange {
         }
     }
 
-    /// Validates the change against the current membership (`docs/peer-protocol.md#membership-changes`).
+    /// Validates the change against the current membership (`docs/internals/peer-protocol.md#membership-changes`).
     ///
     /// # Errors
     /// The change is invalid.

@@ -1,4 +1,4 @@
-//! The checks before a membership change is proposed (`docs/peer-protocol.md#membership-changes`).
+//! The checks before a membership change is proposed (`docs/internals/peer-protocol.md#membership-changes`).
 //!
 //! Invariant under `--strict-reconfig-check`: an accepted change does not take a working quorum away. The one
 //! exception is the second voter of a cluster, which could not be added otherwise.

@@ -96,7 +96,7 @@ impl Replicator {
     }
 
     /// Replay uses a snapshot record only if the WAL's hard state commits its index
-    /// (`docs/data-directory.md#reading-the-wal`), so the hard state is written first.
+    /// (`docs/internals/data-directory.md#reading-the-wal`), so the hard state is written first.
     pub(super) fn snapshot_saved(&mut self, record: api::pb::walpb::Snapshot, effects: &mut Effects) {
         let index = record.index();
         assert!(

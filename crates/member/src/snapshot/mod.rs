@@ -1,7 +1,7 @@
 //! Disk snapshots, which bound WAL replay and allow purging, and snapshots for members that lag too far for the Raft
 //! log.
 //!
-//! A disk snapshot is safe because of its order (`docs/data-directory.md#disk-snapshots`). First the database commits,
+//! A disk snapshot is safe because of its order (`docs/internals/data-directory.md#disk-snapshots`). First the database commits,
 //! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
 //! it. Only then are older segments unlocked.
 

@@ -1,4 +1,4 @@
-//! Receives a snapshot from the leader (`docs/data-directory.md#disk-snapshots`).
+//! Receives a snapshot from the leader (`docs/internals/data-directory.md#disk-snapshots`).
 //!
 //! 1. The transport writes the image to `snap/tmp*`, syncs it, renames it to `snap/{index:016x}.snap.db`, and syncs the
 //!    directory.

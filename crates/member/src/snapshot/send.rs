@@ -1,5 +1,5 @@
 //! Builds a snapshot for a lagging member: the content of the MsgSnap, and the database image that follows it
-//! (`docs/peer-protocol.md#snapshots-between-members`).
+//! (`docs/internals/peer-protocol.md#snapshots-between-members`).
 //!
 //! etcd pauses apply while it starts a snapshot. Here every database commit holds exactly the effects of the entries up
 //! to one index. The membership, index and term are read from the same commit as the image, so apply continues.

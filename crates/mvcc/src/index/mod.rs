@@ -345,7 +345,7 @@ impl KeyIndex {
     }
 
     /// The keep set for HashKV at `revision`: what a compaction would keep, without tombstones
-    /// (`docs/data-directory.md#hashes`). Does not change the index.
+    /// (`docs/internals/data-directory.md#hashes`). Does not change the index.
     pub fn keep(&self, revision: i64) -> KeepSet {
         let mut sorted = Vec::new();
         self.walk(ALL, None, |versions| {

@@ -1,4 +1,4 @@
-//! Requests to other members outside Raft, one function per endpoint (`docs/peer-protocol.md#other-endpoints`).
+//! Requests to other members outside Raft, one function per endpoint (`docs/internals/peer-protocol.md#other-endpoints`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Batches the lease renewals that a follower forwards to the leader. One call is in flight at a time, and renewals
 //! that arrive meanwhile share the next.
 //!
-//! The batch endpoint is a Quorate extension (`docs/peer-protocol.md#other-endpoints`). A renewal that it does not
+//! The batch endpoint is a Quorate extension (`docs/internals/peer-protocol.md#other-endpoints`). A renewal that it does not
 //! serve is sent singly, as in etcd.
 
 use std::collections::HashMap;

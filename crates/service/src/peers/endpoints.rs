@@ -1,6 +1,6 @@
 //! The peer port's HTTP endpoints other than `/raft`: membership, versions, leases, promotions and hashes.
 //!
-//! `docs/peer-protocol.md#other-endpoints` specifies their statuses, texts and headers. This module only translates
+//! `docs/internals/peer-protocol.md#other-endpoints` specifies their statuses, texts and headers. This module only translates
 //! HTTP to calls of [`PeerMember`].
 
 use std::sync::Arc;

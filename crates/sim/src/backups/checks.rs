@@ -1,4 +1,4 @@
-//! Invariants 1 to 4 of `docs/backup.md`, checked at each write to the store and by real restores.
+//! Invariants 1 to 4 of `docs/internals/backup-format.md#invariants`, checked at each write to the store and by real restores.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -9,7 +9,7 @@
 //! | `model` | a cluster's committed Raft log and database: the reference for all checks |
 //! | `host` | a member: its WAL, and the uploader's requests in flight |
 //! | `bucket` | the object store |
-//! | `checks` | invariants 1 to 4 of `docs/backup.md` |
+//! | `checks` | invariants 1 to 4 of `docs/internals/backup-format.md#invariants` |
 
 mod bucket;
 mod checks;

@@ -1,4 +1,4 @@
-// Command bench compares Quorate with etcd under load from etcd's own Go client. See docs/performance.md.
+// Command bench compares Quorate with etcd under load from etcd's own Go client. See docs/reference/performance.md.
 package main
 
 import (

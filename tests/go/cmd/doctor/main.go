@@ -1,5 +1,5 @@
 // Command doctor injects faults into real clusters from outside their processes, and checks that `etcdctl doctor` names the right
-// cause and member first. See docs/testing.md.
+// cause and member first. See docs/internals/testing.md.
 package main
 
 import (

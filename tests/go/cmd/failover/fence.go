@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Message types; see docs/peer-protocol.md.
+// Message types; see docs/internals/peer-protocol.md.
 const (
 	plainProposal  = 2
 	fencedProposal = 102

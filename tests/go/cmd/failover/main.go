@@ -1,5 +1,5 @@
 // Command failover removes the leader of a real cluster under load from etcd's Go client, and reports the effect on clients.
-// Its scenario `encodings` compares a mixed cluster with etcd. See docs/testing.md.
+// Its scenario `encodings` compares a mixed cluster with etcd. See docs/internals/testing.md.
 package main
 
 import (

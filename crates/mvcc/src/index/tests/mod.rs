@@ -383,7 +383,7 @@ fn restore_accepts_edge_case_records() {
         leased: true,
     };
     let entries: [(&[u8], Revision, Stored); 4] = [
-        // A revision bump leaves an empty record, which parses as key "" (`docs/data-directory.md#revisions`).
+        // A revision bump leaves an empty record, which parses as key "" (`docs/internals/data-directory.md#revisions`).
         (b"", Revision::new(3, 0), put(0, 0)),
         (b"gone", Revision::new(4, 0), Stored::Tombstone),
         (b"gone", Revision::new(5, 0), Stored::Tombstone),
