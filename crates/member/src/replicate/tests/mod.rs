@@ -5,6 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 
+use api::LeaseId;
+use api::pb::raftpb::{ConfChangeType, MessageType};
+
 use super::*;
 use crate::limits::MAX_UNAPPLIED_URGENT;
 use crate::replicate::{Committed, EntryKind, LogBatch, ProposalId, ReadContext};

@@ -1,0 +1,42 @@
+//! Sends the batches of `reads` to Raft as read index requests, and releases the reads that Raft has confirmed.
+
+use api::{LeaseId, RaftIndex};
+
+use super::{Effect, Effects, ReadContext, Replicator};
+
+impl Replicator {
+    /// A leader that has applied all entries of earlier terms, and all that grant or revoke these leases, already
+    /// knows their state.
+    pub(super) fn confirm(&mut self, context: ReadContext, leases: &[LeaseId]) {
+        self.reads.push(context);
+        let is_current = self.first_commit_in_term.is_some_and(|first| first <= self.applied);
+        if is_current && !leases.iter().any(|lease| self.progress.is_lease_changing(*lease)) {
+            self.reads.skip_apply(context);
+        }
+    }
+
+    pub(super) fn request_read_index(&mut self, effects: &mut Effects) {
+        // Without a leader, reads wait; a new leader gets the request at once. A leader that has committed nothing in
+        // its term does not know what earlier terms acknowledged. Raft waits for that commit itself, except if there is
+        // only one voter.
+        if self.leader == 0 || !self.knows_commit_index() {
+            return;
+        }
+        if self.reads.is_due(self.now) {
+            let committed = self.node.basic_status().hard_state.commit();
+            let context = self.reads.start_request(self.ids.next(), committed, self.now);
+            self.node.read_index(context);
+        } else if !self.elections.is_campaigning() {
+            // There is only one timer, and the election has priority.
+            effects.extend(self.reads.timer(self.now).map(Effect::WakeAfter));
+        }
+    }
+
+    pub(super) fn release_reads(&mut self, effects: &mut Effects) {
+        // A follower may learn of an index before it learns that it is committed.
+        let (index, term) = self.last_dispatched;
+        for (index, contexts) in self.reads.take_ready(index, term) {
+            effects.read_at(RaftIndex(index), contexts);
+        }
+    }
+}
