@@ -7,3 +7,11 @@ pub mod nested {
         crate::nested::with_enough_stack(f)
     }
 }
+
+impl crate::Body {
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "renamed to `index`")]
+    pub fn place(self) -> usize {
+        self.index()
+    }
+}

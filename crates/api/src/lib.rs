@@ -3,14 +3,18 @@
 //! The messages under [`pb`] are compiled from `proto/` by `cargo xtask codegen` and committed. Their `bytes` fields
 //! are [`bytes::Bytes`], so that decoding a request copies nothing.
 
+mod body;
 pub mod canonical;
 mod deprecated;
 pub mod error;
 pub mod ids;
 pub mod limits;
+pub mod methods;
 pub mod nested;
+pub mod raft_logger;
 pub mod wire;
 
+pub use body::Body;
 pub use error::{Code, Error, Status};
 pub use ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
 pub use nested::Nested;

@@ -19,10 +19,10 @@ mod tests;
 use std::io;
 use std::time::Duration;
 
+use api::methods::{Entry, Method};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use member::apply::{Applied, Response};
-use member::methods::{Entry, Method};
 use member::request::{self, Request};
 use parking_lot::Mutex;
 use telemetry::log::Rotation;

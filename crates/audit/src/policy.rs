@@ -1,9 +1,9 @@
 //! Which calls are recorded. Denied and administrative calls always are.
 
+use api::methods::Method;
 use api::pb::etcdserverpb::AlarmRequest;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use bytes::Bytes;
-use member::methods::Method;
 use member::request::{Body, Request};
 use mvcc::index::{KeyRange, Until};
 use prost::Message as _;

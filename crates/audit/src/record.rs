@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use api::methods::Method;
 use api::{Code, Error, Status};
 use member::apply::Response;
-use member::methods::Method;
 
 use crate::json::Fields;
 use crate::subject::{Subject, without_credentials};

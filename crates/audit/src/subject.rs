@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use api::methods::{Entry, Method};
 use api::pb::authpb::permission;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
@@ -9,7 +10,6 @@ use api::pb::etcdserverpb::response_op::Response as OpResponse;
 use api::pb::etcdserverpb::watch_request::RequestUnion;
 use bytes::Bytes;
 use member::apply::Response;
-use member::methods::{Entry, Method};
 use member::request::{AuthRequest, Body, Operation, Request};
 use prost::Message;
 

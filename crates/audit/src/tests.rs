@@ -1,10 +1,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use api::methods::METHODS;
 use api::pb::etcdserverpb as pb;
 use api::{Code, Error};
 use base64::Engine as _;
-use member::methods::METHODS;
 use member::request::Body;
 use proptest::prelude::*;
 use prost::Message;

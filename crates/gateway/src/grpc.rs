@@ -1,8 +1,8 @@
 //! Routing and metrics of gRPC calls, shared by the member and the gRPC proxy.
 
 use api::Code;
+use api::methods::METHODS;
 use http2::{CallEvent, MethodId, Route};
-use member::methods::METHODS;
 use telemetry::metrics::Metrics;
 
 /// Looks a method up in `METHODS`. Its index there is its `MethodId`.

@@ -31,7 +31,6 @@ pub mod handles;
 pub mod lessor;
 pub mod limits;
 pub mod maintenance;
-pub mod methods;
 pub mod nospace;
 pub mod prefix_quota;
 pub mod propose;
@@ -41,3 +40,5 @@ pub mod replicate;
 pub mod request;
 pub mod snapshot;
 pub mod stats;
+
+pub use api::methods;

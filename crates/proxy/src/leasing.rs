@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::response_op::Response;
@@ -25,7 +26,6 @@ use bytes::Bytes;
 use client::{Client, Watch};
 use futures_util::future::try_join_all;
 use http2::{Context, Status};
-use member::methods::{METHODS, Method};
 use parking_lot::Mutex;
 use prost::Message;
 use telemetry::log::{self, error_field};

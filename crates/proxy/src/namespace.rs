@@ -4,13 +4,13 @@
 //! proxy.
 
 use api::Error;
+use api::methods::Method;
 use api::pb::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
 };
 use api::pb::mvccpb::KeyValue;
 use bytes::Bytes;
-use member::methods::Method;
 use prost::{DecodeError, Message};
 
 /// The `range_end` that means no upper bound.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use api::Code;
+use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{MemberListResponse, RangeRequest, RangeResponse};
 use bytes::Bytes;
 use gateway::grpc::{count, route};
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route, Status};
-use member::methods::{METHODS, Method};
 use prost::{DecodeError, Message};
 use telemetry::log::{self, field};
 use telemetry::metrics::Metrics;

@@ -3,12 +3,12 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use api::methods::METHODS;
 use api::pb::etcdserverpb::MemberListRequest;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use client::Client;
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
-use member::methods::METHODS;
 use prost::DecodeError;
 use telemetry::log::{self, error_field, field};
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Finds the keys of a request in its encoded form, without a copy or an allocation.
 
+use api::methods::Method;
 use api::wire::take_field;
-use member::methods::Method;
 
 use crate::Counts;
 

@@ -76,7 +76,7 @@ impl WriteGate {
         timeout: Option<Duration>,
         (header, body, raw): (RequestHeader, Body, Bytes),
     ) -> Result<Submission, Error> {
-        let raw = body.canonical(raw).map_err(|_| Error::NotCapable)?;
+        let raw = crate::request::canonical(body, raw).map_err(|_| Error::NotCapable)?;
         if wrapped_len(&header, body, raw.len()) > self.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }

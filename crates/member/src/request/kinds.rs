@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+pub use api::Body;
 use api::Error;
 use api::canonical::Layout;
 use api::pb::etcdserverpb as pb;
@@ -18,18 +19,10 @@ use crate::quota::{free, lease_cost, put_cost, txn_cost};
 
 macro_rules! kinds {
     (
-        $($field:literal $kind:ident($message:ty) $metric:literal $reach:ident $cost:ident $short:ident $may:expr;)*
-        auth:
-        $($auth_field:literal $auth:ident($auth_message:ty) $auth_metric:literal $auth_may:expr;)*
+        $($kind:ident($message:ty) $reach:ident $cost:ident $short:ident $may:expr;)*
+        @auth
+        $($auth:ident($auth_message:ty) $auth_may:expr;)*
     ) => {
-        /// The kind of request in an entry. Its value is the field number in `InternalRaftRequest`.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[repr(u32)]
-        pub enum Body {
-            $($kind = $field,)*
-            $($auth = $auth_field,)*
-        }
-
         /// A request as the applier dispatches it.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Request {
@@ -45,59 +38,25 @@ macro_rules! kinds {
             $($auth($auth_message),)*
         }
 
-        impl Body {
-            /// All kinds, in the order in which etcd looks for them in an entry.
-            pub const ALL: &[Body] = &[$(Body::$kind,)* $(Body::$auth,)*];
-
-            /// The kind with this field number, if this version knows it.
-            pub fn of_field(field: u32) -> Option<Body> {
-                match field {
-                    $($field => Some(Body::$kind),)*
-                    $($auth_field => Some(Body::$auth),)*
-                    _ => None,
-                }
+        /// The bytes that enter the Raft log for a request: `raw` itself if that is its canonical encoding.
+        pub(crate) fn canonical(body: Body, raw: Bytes) -> Result<Bytes, DecodeError> {
+            static LAYOUTS: LazyLock<Vec<Layout>> =
+                LazyLock::new(|| vec![$(Layout::of::<$message>(),)* $(Layout::of::<$auth_message>(),)*]);
+            if LAYOUTS[body.index()].is_canonical(&raw) {
+                return Ok(raw);
             }
+            Ok(Bytes::from(match body {
+                $(Body::$kind => decode::<$message>(raw)?.encode_to_vec(),)*
+                $(Body::$auth => decode::<$auth_message>(raw)?.encode_to_vec(),)*
+            }))
+        }
 
-            /// Its index in [`Body::ALL`].
-            pub fn place(self) -> usize {
-                enum Place {
-                    $($kind,)*
-                    $($auth,)*
-                }
-                match self {
-                    $(Body::$kind => Place::$kind as usize,)*
-                    $(Body::$auth => Place::$auth as usize,)*
-                }
-            }
-
-            /// The bytes that enter the Raft log for a request: `raw` itself if that is its canonical encoding.
-            pub(crate) fn canonical(self, raw: Bytes) -> Result<Bytes, DecodeError> {
-                static LAYOUTS: LazyLock<Vec<Layout>> =
-                    LazyLock::new(|| vec![$(Layout::of::<$message>(),)* $(Layout::of::<$auth_message>(),)*]);
-                if LAYOUTS[self.place()].is_canonical(&raw) {
-                    return Ok(raw);
-                }
-                Ok(Bytes::from(match self {
-                    $(Body::$kind => decode::<$message>(raw)?.encode_to_vec(),)*
-                    $(Body::$auth => decode::<$auth_message>(raw)?.encode_to_vec(),)*
-                }))
-            }
-
-            #[cfg(test)]
-            pub fn message(self) -> String {
-                use prost::Name;
-                match self {
-                    $(Body::$kind => <$message>::full_name(),)*
-                    $(Body::$auth => <$auth_message>::full_name(),)*
-                }
-            }
-
-            /// The `op` label in etcd's apply metrics.
-            pub fn metric(self) -> &'static str {
-                match self {
-                    $(Body::$kind => $metric,)*
-                    $(Body::$auth => $auth_metric,)*
-                }
+        #[cfg(test)]
+        pub fn message_name(body: Body) -> String {
+            use prost::Name;
+            match body {
+                $(Body::$kind => <$message>::full_name(),)*
+                $(Body::$auth => <$auth_message>::full_name(),)*
             }
         }
 
@@ -166,37 +125,37 @@ enum Reach {
 
 // `Permit::anybody` marks requests that are authorized before they are proposed, or that only members propose.
 kinds! {
-    // field, kind and message; metric; what it affects; cost; whether it is short; permission
-    1300 ClusterVersionSet(ClusterVersionSetRequest)           "ClusterVersionSet"    Cluster free       never     Permit::anybody;
-    1301 ClusterMemberAttrSet(ClusterMemberAttrSetRequest)     "ClusterMemberAttrSet" Cluster free       never     Permit::anybody;
-    1302 DowngradeInfoSet(DowngradeInfoSetRequest)             "DowngradeInfoSet"     Cluster free       never     Permit::anybody;
-    9900 DowngradeVersionTest(pb::DowngradeVersionTestRequest) "DowngradeVersionTest" Cluster free       never     Permit::anybody;
-       3 Range(pb::RangeRequest)                               "Range"                Data    free       never     Permit::range;
-       4 Put(pb::PutRequest)                                   "Put"                  Data    put_cost   always    Permit::put;
-       5 DeleteRange(pb::DeleteRangeRequest)                   "DeleteRange"          Data    free       never     Permit::delete;
-       6 Txn(pb::TxnRequest)                                   "Txn"                  Data    txn_cost   short_txn Permit::txn;
-       7 Compaction(pb::CompactionRequest)                     "Compaction"           Data    free       never     Permit::anybody;
-       8 LeaseGrant(pb::LeaseGrantRequest)                     "LeaseGrant"           Data    lease_cost never     Permit::anybody;
-       9 LeaseRevoke(pb::LeaseRevokeRequest)                   "LeaseRevoke"          Data    free       never     Permit::revoke;
-      11 LeaseCheckpoint(pb::LeaseCheckpointRequest)           "LeaseCheckpoint"      Cluster free       never     Permit::anybody;
-      10 Alarm(pb::AlarmRequest)                               "Alarm"                Cluster free       never     Permit::anybody;
-    auth:
-    // field, kind and message; metric; permission
-    1012 Authenticate(pb::InternalAuthenticateRequest)                 "Authenticate"             Permit::anybody;
-    1000 AuthEnable(pb::AuthEnableRequest)                             "AuthEnable"               Permit::root;
-    1011 AuthDisable(pb::AuthDisableRequest)                           "AuthDisable"              Permit::root;
-    1013 AuthStatus(pb::AuthStatusRequest)                             "unknown"                  Permit::anybody;
-    1100 AuthUserAdd(pb::AuthUserAddRequest)                           "AuthUserAdd"              Permit::root;
-    1101 AuthUserDelete(pb::AuthUserDeleteRequest)                     "AuthUserDelete"           Permit::root;
-    1103 AuthUserChangePassword(pb::AuthUserChangePasswordRequest)     "AuthUserChangePassword"   Permit::root;
-    1104 AuthUserGrantRole(pb::AuthUserGrantRoleRequest)               "AuthUserGrantRole"        Permit::root;
-    1102 AuthUserGet(pb::AuthUserGetRequest)                           "AuthUserGet"              Permit::user;
-    1105 AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest)             "AuthUserRevokeRole"       Permit::root;
-    1200 AuthRoleAdd(pb::AuthRoleAddRequest)                           "AuthRoleAdd"              Permit::root;
-    1203 AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest)   "AuthRoleGrantPermission"  Permit::root;
-    1202 AuthRoleGet(pb::AuthRoleGetRequest)                           "AuthRoleGet"              Permit::role;
-    1204 AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest) "AuthRoleRevokePermission" Permit::root;
-    1201 AuthRoleDelete(pb::AuthRoleDeleteRequest)                     "AuthRoleDelete"           Permit::root;
-    1106 AuthUserList(pb::AuthUserListRequest)                         "AuthUserList"             Permit::root;
-    1107 AuthRoleList(pb::AuthRoleListRequest)                         "AuthRoleList"             Permit::root;
+    // kind and message; what it affects; cost; whether it is short; permission
+    ClusterVersionSet(ClusterVersionSetRequest)           Cluster free       never     Permit::anybody;
+    ClusterMemberAttrSet(ClusterMemberAttrSetRequest)     Cluster free       never     Permit::anybody;
+    DowngradeInfoSet(DowngradeInfoSetRequest)             Cluster free       never     Permit::anybody;
+    DowngradeVersionTest(pb::DowngradeVersionTestRequest) Cluster free       never     Permit::anybody;
+    Range(pb::RangeRequest)                               Data    free       never     Permit::range;
+    Put(pb::PutRequest)                                   Data    put_cost   always    Permit::put;
+    DeleteRange(pb::DeleteRangeRequest)                   Data    free       never     Permit::delete;
+    Txn(pb::TxnRequest)                                   Data    txn_cost   short_txn Permit::txn;
+    Compaction(pb::CompactionRequest)                     Data    free       never     Permit::anybody;
+    LeaseGrant(pb::LeaseGrantRequest)                     Data    lease_cost never     Permit::anybody;
+    LeaseRevoke(pb::LeaseRevokeRequest)                   Data    free       never     Permit::revoke;
+    LeaseCheckpoint(pb::LeaseCheckpointRequest)           Cluster free       never     Permit::anybody;
+    Alarm(pb::AlarmRequest)                               Cluster free       never     Permit::anybody;
+    @auth
+    // kind and message; permission
+    Authenticate(pb::InternalAuthenticateRequest)                 Permit::anybody;
+    AuthEnable(pb::AuthEnableRequest)                             Permit::root;
+    AuthDisable(pb::AuthDisableRequest)                           Permit::root;
+    AuthStatus(pb::AuthStatusRequest)                             Permit::anybody;
+    AuthUserAdd(pb::AuthUserAddRequest)                           Permit::root;
+    AuthUserDelete(pb::AuthUserDeleteRequest)                     Permit::root;
+    AuthUserChangePassword(pb::AuthUserChangePasswordRequest)     Permit::root;
+    AuthUserGrantRole(pb::AuthUserGrantRoleRequest)               Permit::root;
+    AuthUserGet(pb::AuthUserGetRequest)                           Permit::user;
+    AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest)             Permit::root;
+    AuthRoleAdd(pb::AuthRoleAddRequest)                           Permit::root;
+    AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest)   Permit::root;
+    AuthRoleGet(pb::AuthRoleGetRequest)                           Permit::role;
+    AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest) Permit::root;
+    AuthRoleDelete(pb::AuthRoleDeleteRequest)                     Permit::root;
+    AuthUserList(pb::AuthUserListRequest)                         Permit::root;
+    AuthRoleList(pb::AuthRoleListRequest)                         Permit::root;
 }

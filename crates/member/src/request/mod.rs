@@ -14,6 +14,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use crate::auth::AuthInfo;
 use crate::propose::HEADER_TAG;
 
+pub(crate) use kinds::canonical;
 pub use kinds::{AuthRequest, Body, Request};
 pub use operations::Operation;
 
@@ -160,7 +161,7 @@ fn join(before: Option<Bytes>, more: Bytes) -> Bytes {
 
 /// If an entry holds two requests, the one with the lower rank is used. Unknown kinds rank last.
 fn rank(field: u32) -> usize {
-    Body::of_field(field).map_or(usize::MAX, Body::place)
+    Body::of_field(field).map_or(usize::MAX, Body::index)
 }
 
 fn read_header(mut header: Bytes) -> Result<(u64, AuthInfo), DecodeError> {

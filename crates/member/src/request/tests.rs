@@ -43,10 +43,10 @@ fn the_table_matches_the_proto_file() {
         let body = Body::of_field(number).unwrap_or_else(|| panic!("{name} is not in the table"));
         let words = name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
         assert_eq!(format!("{body:?}"), words.collect::<String>());
-        assert!(body.message().ends_with(message), "{body:?} is not a {message}");
+        assert!(super::kinds::message_name(body).ends_with(message), "{body:?} is not a {message}");
         let entry = decode(wrap(&header(7), body, &[])).unwrap();
         assert_eq!((entry.id, entry.request.body()), (7, Some(body)));
-        assert_eq!(Body::ALL[body.place()], body);
+        assert_eq!(Body::ALL[body.index()], body);
         known += 1;
     }
     assert_eq!(known, Body::ALL.len());

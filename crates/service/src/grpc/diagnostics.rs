@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::methods::Method;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::quorate::{
     PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
@@ -13,7 +14,6 @@ use api::{Code, Error, Status};
 use bytes::Bytes;
 use compat::strconv::{escape, parse_escaped};
 use http2::Encoded;
-use member::methods::Method;
 use mvcc::usage::row_under;
 use recorder::{By, Client, Exchange, key_name};
 

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use api::Status;
+use api::methods::{Entry, Method};
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::response_op::Response;
 use bytes::{Buf, Bytes};
 use compat::requests;
 use http2::Encoded;
-use member::methods::{Entry, Method};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use recorder::{Client, Exchange};

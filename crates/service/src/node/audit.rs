@@ -6,10 +6,10 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use api::methods::{Entry, METHODS, Method};
 use api::{Error, Status};
 use audit::{Audit, Call, Identity, Level, is_denial};
 use bytes::Bytes;
-use member::methods::{Entry, METHODS, Method};
 use member::request::{Body, Request};
 
 use super::Node;

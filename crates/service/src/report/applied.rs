@@ -59,7 +59,7 @@ impl Observer for ApplyReporter {
         // The last slot is for entries without a request.
         let (index, name) = request
             .body
-            .map_or((Body::ALL.len(), "unknown"), |body| (body.place(), body.metric()));
+            .map_or((Body::ALL.len(), "unknown"), |body| (body.index(), body.metric()));
         // Compacting an already compacted revision changes nothing, and counts as a success.
         let failure = request.result.as_ref().err().filter(|status| !status.is(Error::Compacted));
         let success = if failure.is_none() { "true" } else { "false" };

@@ -9,11 +9,11 @@ mod otlp;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use api::methods::{Entry, Method};
 use api::{Code, Status};
 use aws_lc_rs::rand;
 use bytes::Bytes;
 use config::Config;
-use member::methods::{Entry, Method};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 

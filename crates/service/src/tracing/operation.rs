@@ -1,9 +1,9 @@
 //! The span name and attributes of each operation, as in etcd. Spans contain keys, but never values.
 
+use api::methods::Method;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
-use member::methods::Method;
 use prost::Message;
 
 use super::otlp::KeyValue;

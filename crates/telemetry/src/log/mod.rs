@@ -16,6 +16,7 @@ pub use queue::{FLUSH_TIMEOUT, dropped_lines, flush};
 pub use rotate::Rotation;
 pub use sink::{OpenError, Sinks};
 
+use api::raft_logger;
 use arc_swap::ArcSwapOption;
 use compat::zap::{self, Entry};
 use sampler::Sampler;
@@ -219,14 +220,14 @@ pub fn panic(message: &str, fields: &[Field<'_>]) -> ! {
 /// Sends Raft's diagnostics to the global logger, under etcd's logger name `raft`.
 pub struct RaftLines;
 
-impl raft::Logger for RaftLines {
-    fn log(&self, level: raft::Level, line: std::fmt::Arguments<'_>) {
+impl raft_logger::Logger for RaftLines {
+    fn log(&self, level: raft_logger::Level, line: std::fmt::Arguments<'_>) {
         let level = match level {
-            raft::Level::Debug => Level::Debug,
-            raft::Level::Info => Level::Info,
-            raft::Level::Warn => Level::Warn,
-            raft::Level::Error => Level::Error,
-            raft::Level::Fatal => Level::Panic,
+            raft_logger::Level::Debug => Level::Debug,
+            raft_logger::Level::Info => Level::Info,
+            raft_logger::Level::Warn => Level::Warn,
+            raft_logger::Level::Error => Level::Error,
+            raft_logger::Level::Fatal => Level::Panic,
         };
         if is_on(level) {
             current().named("raft").log(level, &line.to_string(), &[]);

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use api::Body;
 use arc_swap::ArcSwap;
-use member::propose::Body;
 
 use super::value::{Counter, Family, Histogram};
 

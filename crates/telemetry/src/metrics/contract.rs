@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use member::methods::METHODS;
+use api::methods::METHODS;
 
 use super::sample::{Metric, Type, Value};
 use super::{Metrics, is_idle, text};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use api::Code;
-use member::methods::{Entry, METHODS, Shape};
+use api::methods::{Entry, METHODS, Shape};
 
 use super::sample::{Metric, Read, Sample, Type};
 use super::value::{Counter, Histogram};

@@ -1,7 +1,7 @@
 //! The table of all gRPC methods, those of etcd 3.7.4 and our own, for routing and metrics. A test compares it with
 //! etcd's.
 
-use crate::propose::Body;
+use crate::Body;
 
 /// Selects the handler of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
