@@ -68,7 +68,7 @@ async function views() {
   await page.keyboard.press("1");
   await sees("The cluster survives 1 more failure");
   await page.locator("#health").getByText(/healthy|warning/).waitFor();
-  assert.equal(await page.getByRole("row").filter({ hasText: "Quorate 3." }).count(), 3);
+  assert.equal(await page.getByRole("row").filter({ hasText: /Quorate [0-9.]+\+/ }).count(), 3);
   await screenshot("overview");
   await page.keyboard.press("2");
   await sees("leader transfer");

@@ -379,6 +379,9 @@ fn differences(step: &Value, dir: &std::path::Path) -> Vec<String> {
             name == "stderr" && TRUNCATED_TXN_STEPS.contains(&step["id"].as_str().unwrap_or_default());
         let is_right = match is_truncated_txn {
             true => got.starts_with(b"Error: EOF: an empty line must follow"),
+            false if wanted.starts_with(b"etcdctl version:") => {
+                got == [wanted.as_slice(), api::release::version_line().as_bytes()].concat()
+            }
             false => got == wanted,
         };
         if !is_right {

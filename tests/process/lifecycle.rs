@@ -23,7 +23,16 @@ fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
 fn prints_its_version() {
     let output = std::process::Command::new(ETCD).arg("--version").output().expect("etcd runs");
     assert!(output.status.success());
-    assert!(String::from_utf8_lossy(&output.stdout).starts_with("etcd Version: 3.7.4\n"));
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.starts_with("etcd Version: 3.7.4\n"), "{text}");
+    let build = text.lines().last().and_then(|line| line.strip_prefix("Quorate version: "));
+    let (version, commit) = build.and_then(|build| build.split_once('+')).expect("Quorate's version");
+    assert_eq!(version, env!("CARGO_PKG_VERSION"));
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = Plan::new(dir.path()).start();
+    let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
+    assert!(metrics.contains(&format!("quorate_build_info{{commit=\"{commit}\",version=\"{version}\"}} 1")));
 }
 
 #[tokio::test]

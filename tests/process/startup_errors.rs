@@ -119,6 +119,7 @@ fn recorded(step: &Value) -> Outcome {
 fn without_build_info(mut outcome: Outcome) -> Outcome {
     let lines = outcome.stdout.lines().map(|line| match line.split_once(": ") {
         Some((key @ ("Git SHA" | "Go Version" | "Go OS/Arch"), _)) => format!("{key}: $\n"),
+        Some(("Quorate version", _)) => String::new(),
         _ => format!("{line}\n"),
     });
     outcome.stdout = lines.collect();

@@ -12,6 +12,7 @@ pub mod limits;
 pub mod methods;
 pub mod nested;
 pub mod raft_logger;
+pub mod release;
 pub mod wire;
 
 pub use body::Body;

@@ -22,7 +22,7 @@ pub fn describe(prepared: &Prepared) -> Vec<Field<'_>> {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let mut fields = vec![
         field("etcd-version", ETCD_VERSION),
-        field("git-sha", concat!("quorate-", env!("CARGO_PKG_VERSION"))),
+        field("git-sha", format!("quorate-{}", api::release::build())),
         field("go-version", "none"),
         field("go-os", std::env::consts::OS),
         field("go-arch", arch()),

@@ -63,13 +63,14 @@ fn entry(flag: &Flag, out: &mut String) {
     }
 }
 
-/// The four lines of `--version`. Tools parse the first. The others keep etcd's labels, with Quorate's values.
+/// The output of `--version`: etcd's four lines, of which tools parse the first, then Quorate's version.
 pub fn version_text() -> String {
     format!(
-        "etcd Version: {ETCD_VERSION}\nGit SHA: quorate-{}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\n",
-        env!("CARGO_PKG_VERSION"),
+        "etcd Version: {ETCD_VERSION}\nGit SHA: quorate-{}\nGo Version: none (Rust)\nGo OS/Arch: {}/{}\n{}",
+        api::release::build(),
         std::env::consts::OS,
-        arch()
+        arch(),
+        api::release::version_line()
     )
 }
 

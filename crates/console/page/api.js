@@ -4,6 +4,7 @@
  * @typedef {"healthy" | "warning" | "critical"} Severity
  * @typedef {{id: string, severity: Severity, member: string, evidence: string, advice: string}} Finding
  * @typedef {{name: string, id: string, role: string, state: string, version: string, lag: number | null,
+ *   quorateVersion: string | null,
  *   roundTripMs: number | null, databaseBytes: number | null, quotaBytes: number | null}} Member
  * @typedef {{severity: Severity, summary: string, members: Member[], findings: Finding[], unchecked: string[]}} Diagnosis
  * @typedef {{stage: string, count: number, p50Us: number, p99Us: number, maxUs: number}} StageTime

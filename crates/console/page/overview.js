@@ -70,7 +70,7 @@ function members({ diagnosis }) {
     member.lag === null ? "–" : number(member.lag),
     member.roundTripMs === null ? "–" : duration(member.roundTripMs),
     database(member),
-    member.version || "–",
+    member.quorateVersion ? `Quorate ${member.quorateVersion}` : member.version || "–",
   ]);
   const headings = ["Member", "Role", "State", ">Lag (entries)", ">RTT from leader", "Database", "Version"];
   return card("Members", null, rows.length ? table(headings, rows) : empty("No member responds", "The console keeps trying."));

@@ -156,6 +156,12 @@ impl<'e> Member<'e> {
             .or_else(|| self.scrapes().last()?.label("etcd_server_version", "server_version"))
     }
 
+    /// Quorate's own version and commit. etcd and Quorate 0.1.0 report none.
+    pub fn quorate_version(&self) -> Option<String> {
+        let label = |name| self.scrapes().last()?.label("quorate_build_info", name);
+        Some(format!("{}+{}", label("version")?, label("commit")?))
+    }
+
     /// In seconds.
     pub fn election_timeout(&self) -> f64 {
         self.flag("election-timeout").and_then(|ms| ms.parse().ok()).unwrap_or(1000.0) / 1e3

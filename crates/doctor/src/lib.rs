@@ -46,7 +46,10 @@ pub struct MemberSummary {
     pub id: String,
     pub role: &'static str,
     pub state: &'static str,
+    /// The implementation, and the etcd version that it reports.
     pub version: String,
+    /// Quorate's own version and commit, if the member reports them.
+    pub quorate_version: Option<String>,
     /// Committed entries that it has not applied.
     pub lag: Option<u64>,
     /// From the leader.
@@ -128,6 +131,9 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
                 compat::strconv::printable(version)
             )
         }),
+        quorate_version: member
+            .quorate_version()
+            .map(|version| compat::strconv::printable(&version).to_string()),
         lag: leader.and_then(|leader| Some((leader.last(metrics::COMMITTED)? - member.last(metrics::APPLIED)?) as u64)),
         round_trip_ms: leader.and_then(|leader| leader.round_trip_to(member)).map(|seconds| seconds * 1e3),
         database_bytes: bytes(metrics::DATABASE_BYTES),

@@ -46,7 +46,12 @@ fn cells(member: &MemberSummary) -> [String; 8] {
         or_dash(member.lag.map(|lag| lag.to_string())),
         or_dash(member.round_trip_ms.map(|ms| time(ms / 1e3))),
         or_dash(member.database_bytes.map(compat::sizes::text)),
-        or_dash(Some(member.version.clone())),
+        or_dash(Some(
+            member
+                .quorate_version
+                .as_ref()
+                .map_or(member.version.clone(), |own| format!("Quorate {own}")),
+        )),
     ]
 }
 

@@ -8,7 +8,8 @@ use crate::{Context, ROOT, Run, print};
 pub const VERSION: Run = |_| {
     let version = api::SERVER_VERSION;
     let minor = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
-    print::out(format!("etcdctl version: {version}\nAPI version: {minor}\n").as_bytes());
+    let quorate = api::release::version_line();
+    print::out(format!("etcdctl version: {version}\nAPI version: {minor}\n{quorate}").as_bytes());
     Box::pin(std::future::ready(Ok(())))
 };
 

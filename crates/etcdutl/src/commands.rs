@@ -399,7 +399,8 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
 fn run_version(_: &[OsString], _: &Values) -> Result<String, Failure> {
     let version = api::SERVER_VERSION;
     let minor = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
-    Ok(format!("etcdutl version: {version}\nAPI version: {minor}\n"))
+    let quorate = api::release::version_line();
+    Ok(format!("etcdutl version: {version}\nAPI version: {minor}\n{quorate}"))
 }
 
 fn run_completion(arguments: &[OsString], _: &Values) -> Result<String, Failure> {

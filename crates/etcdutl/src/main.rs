@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    api::record_commit!();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     ExitCode::from(etcdutl::commands::main(&arguments))
 }

@@ -3,5 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    api::record_commit!();
     ExitCode::from(server::main(&server::config::arguments(), &server::config::environment()))
 }

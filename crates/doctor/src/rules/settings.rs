@@ -112,10 +112,10 @@ pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some(format!(
             "{} {}",
             if member.is_quorate() { "Quorate" } else { "etcd" },
-            member.version()?
+            member.quorate_version().or(member.version().map(str::to_owned))?
         ))
     };
-    let advice = "Finish or roll back the upgrade. `etcdctl endpoint status --cluster` shows its progress.";
+    let advice = "Finish or roll back the upgrade. The column VERSION shows its progress.";
     let describe = |(member, values)| {
         finding(
             "unequal-versions",

@@ -77,7 +77,7 @@ fn run_step(line: &Line, dir: &Path) -> Outcome {
     let is_compared = |name: &str| !only_status && !line.options.iter().any(|option| option == name);
     (
         output.status.code().unwrap_or(-1).into(),
-        is_compared("nostdout").then(|| normalize(&String::from_utf8(output.stdout).unwrap())),
+        is_compared("nostdout").then(|| normalize(without_quorate_version(&String::from_utf8(output.stdout).unwrap()))),
         is_compared("nostderr").then_some(stderr),
     )
 }
@@ -206,4 +206,9 @@ fn output_matches_the_golden_files() {
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     assert!(steps_run > 110, "only {steps_run} steps ran");
+}
+
+/// `version` ends with a line that etcd lacks.
+fn without_quorate_version(stdout: &str) -> &str {
+    stdout.split_once("Quorate version: ").map_or(stdout, |(etcd_lines, _)| etcd_lines)
 }

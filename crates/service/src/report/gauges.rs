@@ -28,6 +28,7 @@ pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
         }
     }
     metrics.server_id.with(&[&node.member_id().to_string()]).set(1);
+    metrics.build_info.with(&[api::release::commit(), api::release::VERSION]).set(1);
     metrics.server_version.with(&[api::SERVER_VERSION]).set(1);
     metrics.server_go_version.with(&[RUNTIME_VERSION]).set(1);
     metrics.server_quota_backend_bytes.set(node.quota().bytes() as i64);

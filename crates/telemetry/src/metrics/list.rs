@@ -214,6 +214,7 @@ list! {
     backup_snapshot_overdue_seconds: gauge(&["target"]) = "quorate_backup_snapshot_overdue_seconds", "The number of seconds by which the next backup snapshot is overdue; 0 if it is not.";
     backup_snapshot_time_seconds: gauge(&["target"]) = "quorate_backup_snapshot_time_seconds", "The Unix time of the newest snapshot in the backup.";
     backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of backup segments that this member uploaded.";
+    build_info: gauge(&["commit", "version"]) = "quorate_build_info", "Quorate's own version and commit. The value is 1.";
     certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
     election_duration_seconds: histogram(&["cause"], &FROM_1MS) = "quorate_election_duration_seconds", "The time from the cause of an election until this member knew the new leader.";
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
