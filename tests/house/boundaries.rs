@@ -41,12 +41,11 @@ struct Manifest {
 }
 
 fn manifests() -> Vec<Manifest> {
-    let mut files: Vec<_> = std::fs::read_dir(root().join("crates"))
+    let files: Vec<_> = std::fs::read_dir(root().join("crates"))
         .expect("crates/")
         .map(|entry| entry.expect("an entry").path().join("Cargo.toml"))
         .filter(|file| file.exists())
         .collect();
-    files.push(root().join("bench/Cargo.toml"));
     files
         .iter()
         .map(|file| {

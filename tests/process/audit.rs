@@ -12,11 +12,13 @@ use http2::Metadata;
 use http2::client::Client;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, MEMBER_ADD, MOVE_LEADER, PUT, RANGE};
-use crate::harness::{Member, Plan, call, connect, free_port};
 use crate::requests::{DELETE, GRANT, TXN, delete, metric, put, send, txn_with_false_compare};
-use crate::wait::{ensure, until};
 use crate::{auth, tls};
+use testkit::cluster::{Cluster, MEMBER_ADD, MOVE_LEADER, PUT, RANGE};
+use testkit::member::{Member, Plan};
+use testkit::ports::free_port;
+use testkit::requests::{call, connect};
+use testkit::wait::{ensure, until};
 
 /// Reads the complete lines of a file that may be growing, without the `Start` and `Stop` records.
 fn read_records(path: &Path) -> Vec<Value> {

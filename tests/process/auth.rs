@@ -8,9 +8,10 @@ use http2::client::Client;
 use http2::{Encoded, Metadata};
 use serde_json::{Value, json};
 
-use crate::harness::{Plan, connect};
 use crate::tls;
-use crate::wait::until;
+use testkit::member::Plan;
+use testkit::requests::connect;
+use testkit::wait::until;
 
 /// The requests and responses recorded from etcd, in order.
 fn recorded_history() -> Vec<Value> {

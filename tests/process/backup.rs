@@ -12,9 +12,10 @@ use etcdutl::restore::{Restore, Until, restore};
 use etcdutl::{backup, hashkv::hashkv, log, print::Format};
 use mvcc::HashKv;
 
-use crate::cluster::{Cluster, PUT};
-use crate::harness::{Member, Plan, call, connect};
-use crate::wait::{ensure, until, wait_for_log};
+use testkit::cluster::{Cluster, PUT};
+use testkit::member::{Member, Plan};
+use testkit::requests::{call, connect};
+use testkit::wait::{ensure, until, wait_for_log};
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";

@@ -6,10 +6,12 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use serde_json::json;
 
-use crate::cluster::{Cluster, MEMBER_LIST, PUT};
-use crate::harness::{Plan, connect, free_port, http};
-use crate::wait::{ensure, until};
 use crate::{auth, tls};
+use testkit::cluster::{Cluster, MEMBER_LIST, PUT};
+use testkit::member::Plan;
+use testkit::ports::free_port;
+use testkit::requests::{connect, http};
+use testkit::wait::{ensure, until};
 
 const REPORT: &str = "/quorate.v1.Diagnostics/Report";
 const SPACE: &str = "/quorate.v1.Diagnostics/Space";

@@ -7,8 +7,8 @@ use api::pb::etcdserverpb as pb;
 use etcdutl::log;
 use etcdutl::restore::{Restore, Until, restore};
 
-use crate::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_plan};
-use crate::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_plan};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 async fn member_names(cluster: &Cluster, index: usize) -> Vec<String> {
     let list: pb::MemberListResponse = cluster
@@ -73,7 +73,7 @@ async fn force_new_cluster_recovers_from_a_lost_majority() {
     fs::rename(&cluster.plans[1].data, dir.path().join("new.1")).unwrap();
     fs::rename(old.with_extension("1"), &cluster.plans[1].data).unwrap();
     let mut returned = cluster.plans[1].spawn();
-    returned.ended(WAIT_TIMEOUT);
+    returned.wait_for_exit(WAIT_TIMEOUT);
     assert!(cluster.log(1).contains("removed"), "{}", cluster.log(1));
     cluster.put(2, "without it", "3").await;
 }

@@ -5,11 +5,12 @@ use std::path::Path;
 use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 
-use crate::authority::Authority;
-use crate::dns;
-use crate::harness::{Member, Plan, call, connect, connect_over};
 use crate::namespaces;
-use crate::wait::{WAIT_TIMEOUT, until};
+use testkit::certificates::TestCa;
+use testkit::dns;
+use testkit::member::{Member, Plan};
+use testkit::requests::{call, connect, connect_over};
+use testkit::wait::{WAIT_TIMEOUT, until};
 
 /// A member that advertises its peer URL under `host`, and discovers its peers as `flags` specify.
 fn plan(dir: &Path, name: &str, host: &str, flags: &[String]) -> Plan {
@@ -54,7 +55,7 @@ async fn wait_for_members(member: &Member) -> Vec<(String, Vec<String>)> {
 #[tokio::test]
 async fn members_discover_each_other_through_another_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ca = Authority::new();
+    let ca = TestCa::new();
     ca.issue("server", &["127.0.0.1"], ServerAuth, 1);
     let mut service_plan = Plan::new(dir.path());
     service_plan.client_scheme = "https";
@@ -99,7 +100,7 @@ async fn members_discover_each_other_through_another_etcd() {
     assert_eq!(wait_for_members(&running[2]).await, found);
 
     let mut late = plan(dir.path(), "m3", "127.0.0.1", &flags).spawn();
-    assert_eq!(late.ended(WAIT_TIMEOUT).code(), Some(1));
+    assert_eq!(late.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = late.log_text();
     assert!(
         log.contains("failed to join discovery cluster (discovery: cluster is full)"),
@@ -121,8 +122,8 @@ async fn needs_mount_members_discover_each_other_through_srv_records() {
         .collect();
     let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, plans[i].peer_port, format!("m{i}.quorate.test"))).collect();
     dns::serve("127.0.0.1:53", move |name, _| match name {
-        "_etcd-server-blue._tcp.quorate.test" => (dns::FOUND, records.clone()),
-        _ => (dns::NO_SUCH_NAME, Vec::new()),
+        "_etcd-server-blue._tcp.quorate.test" => (dns::NOERROR, records.clone()),
+        _ => (dns::NXDOMAIN, Vec::new()),
     });
     let running: Vec<Member> = plans.iter().map(Plan::spawn).collect();
     let found = wait_for_members(&running[1]).await;
@@ -133,7 +134,7 @@ async fn needs_mount_members_discover_each_other_through_srv_records() {
 
     // A member that is not in the SRV records fails to start.
     let mut unlisted = plan(dir.path(), "m3", "m0.quorate.test", &flags).spawn();
-    assert_eq!(unlisted.ended(WAIT_TIMEOUT).code(), Some(1));
+    assert_eq!(unlisted.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = unlisted.log_text();
     assert!(log.contains("cannot find local etcd member \\\"m3\\\" in SRV records"), "{log}");
 }
@@ -150,12 +151,12 @@ async fn needs_mount_srv_discovery_ignores_a_wildcard_search_domain() {
     let flags = ["--discovery-srv=quorate.test".to_owned()];
     let plans: Vec<Plan> = (0..3).map(|i| plan(dir.path(), &format!("m{i}"), "127.0.0.1", &flags)).collect();
     let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, plans[i].peer_port, format!("m{i}.quorate.test"))).collect();
-    let address = |text: &str| (dns::FOUND, vec![(0, 0, 0, text.to_owned())]);
+    let address = |text: &str| (dns::NOERROR, vec![(0, 0, 0, text.to_owned())]);
     dns::serve("127.0.0.1:53", move |name, _| match name {
-        "_etcd-server._tcp.quorate.test" => (dns::FOUND, records.clone()),
+        "_etcd-server._tcp.quorate.test" => (dns::NOERROR, records.clone()),
         "m0.quorate.test" | "m1.quorate.test" | "m2.quorate.test" => address("127.0.0.1"),
         _ if name.ends_with(".corp.test") => address("127.0.0.66"),
-        _ => (dns::NO_SUCH_NAME, Vec::new()),
+        _ => (dns::NXDOMAIN, Vec::new()),
     });
     let running: Vec<Member> = plans.iter().map(Plan::spawn).collect();
     let found = wait_for_members(&running[1]).await;

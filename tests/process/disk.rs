@@ -12,7 +12,9 @@ use bytes::Bytes;
 use http2::Code;
 use http2::client::Client;
 
-use crate::harness::{Plan, call, connect, free_port, gofail};
+use testkit::member::Plan;
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, gofail};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -173,7 +175,7 @@ async fn a_failed_sync_is_fatal() {
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let acknowledged = put_until_error(&client, 100, 200).await;
-    let status = member.ended(Duration::from_secs(30));
+    let status = member.wait_for_exit(Duration::from_secs(30));
     assert_eq!(status.code(), Some(1));
     let log = member.log_text();
     let fatal = log
@@ -202,7 +204,7 @@ async fn a_panic_aborts_the_process() {
     let acknowledged = put_until_error(&client, 100, 20).await;
     gofail(&failpoints, "PUT", "/walBeforeSync", "panic");
     assert!(call::<pb::PutResponse>(&client, PUT, &put("k20", vec![20; 100])).await.is_err());
-    let status = member.ended(Duration::from_secs(30));
+    let status = member.wait_for_exit(Duration::from_secs(30));
     assert_eq!(status.signal(), Some(6), "{status}");
     assert!(
         member.log_text().contains("failpoint panic: walBeforeSync"),
@@ -252,7 +254,7 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     let mut member = plan.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let acknowledged = put_until_error(&client, VALUE, 400).await;
-    let status = member.ended(Duration::from_secs(30));
+    let status = member.wait_for_exit(Duration::from_secs(30));
     assert_eq!(status.code(), Some(1));
     assert!(acknowledged.len() > 20, "only {} puts before the disk was full", acknowledged.len());
     let log = member.log_text();
@@ -347,7 +349,7 @@ async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
         // Rewrites the same keys and continues. These acknowledgements are not checked, because a loop device reports
         // success for a write that its backing file took only in part.
         put_until_error(&client, bytes, 1000).await;
-        assert_eq!(member.ended(Duration::from_secs(30)).code(), Some(1));
+        assert_eq!(member.wait_for_exit(Duration::from_secs(30)).code(), Some(1));
         disk.run("rm host/full").expect("makes room");
 
         let member = plan.start();

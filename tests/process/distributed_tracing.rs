@@ -10,7 +10,8 @@ use http2::{
 };
 use tokio::net::TcpListener;
 
-use crate::harness::{Plan, connect};
+use testkit::member::Plan;
+use testkit::requests::connect;
 
 /// A mock OTLP collector that stores the raw bytes of each export.
 #[derive(Clone, Default)]

@@ -6,9 +6,6 @@
 
 #[path = "etcdctl_diagnose.rs"]
 mod diagnose;
-#[allow(dead_code)]
-#[path = "harness.rs"]
-mod harness;
 #[path = "etcdctl_quota.rs"]
 mod quota;
 
@@ -18,8 +15,8 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::process::{Child, Command, Stdio};
 
 use compat::protojson::base64_decode;
-use harness::{Member, Plan};
 use serde_json::Value;
+use testkit::member::{Member, Plan};
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
 /// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
@@ -106,7 +103,8 @@ fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [first, second] = dirs.each_ref().map(|dir| Plan::new(dir.path()).start());
     for (member, ttl) in [(&second, 600), (&first, 9)] {
-        harness::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#)).unwrap();
+        testkit::requests::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#))
+            .unwrap();
     }
     // The transport must not be what notices the pause.
     let mut keeper = begin(
@@ -164,7 +162,7 @@ fn keys_only_ranges_include_the_lease(member: &Member) {
     let range = r#"{"key":"bGVhc2VkLzI=","keys_only":true}"#;
     let txn = format!(r#"{{"success":[{{"request_range":{range}}}]}}"#);
     for (path, body) in [("/v3/kv/range", range), ("/v3/kv/txn", &txn)] {
-        let response = harness::http_post(&member.endpoint, path, body).unwrap();
+        let response = testkit::requests::http_post(&member.endpoint, path, body).unwrap();
         assert!(
             response.contains(&format!(r#""lease":"{id}""#)) && !response.contains(r#""value""#),
             "{response}"

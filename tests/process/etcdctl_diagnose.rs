@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use super::begin;
-use super::harness::{Member, Plan, http_post};
+use testkit::member::{Member, Plan};
+use testkit::requests::http_post;
 
 /// Runs `etcdctl`. Returns its exit status and stdout, or stderr if stdout is empty.
 pub fn run(member: &Member, arguments: &[&str]) -> (Option<i32>, String) {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::begin;
 use super::diagnose::{json, run};
-use super::harness::{Member, Plan};
+use testkit::member::{Member, Plan};
 
 pub fn check() {
     let dir = tempfile::tempdir().unwrap();

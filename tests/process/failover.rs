@@ -2,9 +2,9 @@
 
 use api::pb::etcdserverpb as pb;
 
-use crate::cluster::{Cluster, PUT, RANGE};
-use crate::harness::http;
-use crate::wait::{ensure, until, wait_for_log};
+use testkit::cluster::{Cluster, PUT, RANGE};
+use testkit::requests::http;
+use testkit::wait::{ensure, until, wait_for_log};
 
 /// Long enough that the frozen leader is killed before a follower's election timer fires.
 const LONG_ELECTION_TIMEOUT: (&str, &str) = ("election-timeout", "3000");

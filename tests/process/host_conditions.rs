@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
 
 use crate::disk::with_failpoints;
-use crate::harness::{Plan, gofail, http, http_post};
 use crate::tls::{mtls_plan, test_ca};
-use crate::wait::wait_for_log;
+use testkit::member::Plan;
+use testkit::requests::{gofail, http, http_post};
+use testkit::wait::wait_for_log;
 
 #[test]
 fn gomaxprocs_caps_the_workers() {

@@ -14,7 +14,8 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use world::Rng;
 
-use crate::harness::{Member, Plan, call, connect};
+use testkit::member::{Member, Plan};
+use testkit::requests::{call, connect};
 
 const WRITERS: usize = 32;
 const KEYS_PER_WRITER: u64 = 8;

@@ -2,8 +2,8 @@
 
 use api::pb::etcdserverpb as pb;
 
-use crate::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST};
-use crate::harness::free_port;
+use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST};
+use testkit::ports::free_port;
 
 async fn add_learner(cluster: &Cluster) -> Result<pb::MemberAddResponse, String> {
     cluster.leader().await;
@@ -49,7 +49,7 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
 async fn a_member_update_entry_keeps_the_learner_flag() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
-    let added = crate::wait::until(async || add_learner(&cluster).await, String::new).await;
+    let added = testkit::wait::until(async || add_learner(&cluster).await, String::new).await;
     let request = pb::MemberUpdateRequest {
         id: added.member.unwrap().id,
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],

@@ -4,8 +4,9 @@ use api::Code;
 use api::pb::etcdserverpb as pb;
 use client::{Client, Options, Watch};
 
-use crate::cluster::Cluster;
-use crate::harness::{Plan, http};
+use testkit::cluster::Cluster;
+use testkit::member::Plan;
+use testkit::requests::http;
 
 fn client(plan: &Plan) -> Client {
     Client::new(Options {

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
 
-use crate::harness::{ETCD, Plan, call, connect, free_port, gofail, http};
+use testkit::member::{Plan, etcd_binary};
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, gofail, http};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -21,7 +23,10 @@ fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
 
 #[test]
 fn prints_its_version() {
-    let output = std::process::Command::new(ETCD).arg("--version").output().expect("etcd runs");
+    let output = std::process::Command::new(etcd_binary())
+        .arg("--version")
+        .output()
+        .expect("etcd runs");
     assert!(output.status.success());
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.starts_with("etcd Version: 3.7.4\n"), "{text}");
@@ -140,7 +145,7 @@ async fn a_full_disk_is_fatal_and_loses_nothing() {
             Err(_) => break,
         }
     }
-    let status = member.ended(Duration::from_secs(30));
+    let status = member.wait_for_exit(Duration::from_secs(30));
     assert!(!status.success(), "a full disk is a failure");
     assert!(acknowledged.len() > 20, "only {} puts before the disk was full", acknowledged.len());
     assert!(member.log_text().contains("\"level\":\"fatal\""), "{}", member.log_text());

@@ -10,14 +10,16 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::authority::Authority;
-use crate::harness::{Plan, call, connect, connect_over, free_port, http, http_post};
-use crate::wait::until;
+use testkit::certificates::TestCa;
+use testkit::member::Plan;
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, connect_over, http, http_post};
+use testkit::wait::until;
 
 #[tokio::test]
 async fn unix_sockets_and_a_separate_http_port_serve_requests() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ca = Authority::new();
+    let ca = TestCa::new();
     ca.issue("server", &["localhost"], ServerAuth, 1);
     let socket = |name: &str| dir.path().join(name).display().to_string();
     let mut plan = Plan::new(dir.path());
@@ -141,11 +143,11 @@ fn silent_connections_are_evicted_at_the_limit() {
         let connect = |_| TcpStream::connect(&member.endpoint).expect("a connection");
         (0..count).map(connect).collect()
     };
-    let healthy = || {
+    let is_healthy = || {
         http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("\"health\":\"true\""))
     };
     let mut early = silent(SLOTS / 2);
-    assert!(healthy());
+    assert!(is_healthy());
     early[0]
         .write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
         .expect("it was kept");
@@ -154,7 +156,7 @@ fn silent_connections_are_evicted_at_the_limit() {
     assert_eq!(&response, b"HTTP/1.1 200");
 
     let _late = silent(4 * SLOTS);
-    assert!(healthy(), "{}", member.log_text());
+    assert!(is_healthy(), "{}", member.log_text());
     assert_eq!(early[1].read(&mut response).expect("EOF"), 0);
     assert!(!member.log_text().contains("failed to accept"), "{}", member.log_text());
 }
@@ -185,7 +187,7 @@ fn probes_are_answered_while_clients_hold_every_connection() {
 #[tokio::test]
 async fn one_port_serves_tls_and_plaintext_and_http_ports_reject_grpc() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ca = Authority::new();
+    let ca = TestCa::new();
     ca.issue("server", &["localhost"], ServerAuth, 1);
     let mut plan = Plan::new(dir.path());
     let (grpc_address, http_address) =

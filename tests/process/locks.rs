@@ -12,8 +12,9 @@ use http2::client::Client;
 use http2::{Encoded, Metadata};
 use prost::Message;
 
-use crate::harness::{Plan, call, connect};
-use crate::wait::until;
+use testkit::member::Plan;
+use testkit::requests::{call, connect};
+use testkit::wait::until;
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";

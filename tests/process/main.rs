@@ -2,17 +2,13 @@
 
 mod audit;
 mod auth;
-mod authority;
 mod backup;
-mod cluster;
 mod diagnostics;
 mod disaster_recovery;
 mod discovery;
 mod disk;
 mod distributed_tracing;
-mod dns;
 mod failover;
-mod harness;
 mod host_conditions;
 mod kill;
 mod learners;
@@ -39,5 +35,4 @@ mod slow_readers;
 mod space_reclamation;
 mod startup_errors;
 mod tls;
-mod wait;
 mod websocket;

@@ -7,9 +7,10 @@ use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, PUT, RANGE};
-use crate::harness::{Plan, call, connect, http};
-use crate::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::cluster::{Cluster, PUT, RANGE};
+use testkit::member::Plan;
+use testkit::requests::{call, connect, http};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
@@ -166,7 +167,7 @@ async fn initial_and_periodic_checks_detect_a_corrupt_member() {
     let environment = cluster.plans[corrupt].environment.clone();
     let gates = ("ETCD_FEATURE_GATES".to_owned(), "InitialCorruptCheck=true".to_owned());
     cluster.plans[corrupt].environment.push(gates);
-    let refused = cluster.plans[corrupt].spawn().ended(WAIT_TIMEOUT);
+    let refused = cluster.plans[corrupt].spawn().wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(refused.code(), Some(1));
     let log = cluster.log(corrupt);
     assert!(log.contains("found data inconsistency with peers"), "{log}");

@@ -12,8 +12,10 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use server::metrics::is_idle;
 
-use crate::harness::{Member, Plan, call, connect, exchange, free_port, gofail, http, http_post};
-use crate::wait::{WAIT_TIMEOUT, until};
+use testkit::member::{Member, Plan};
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, exchange, gofail, http, http_post};
+use testkit::wait::{WAIT_TIMEOUT, until};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::authority::Authority;
-use crate::cluster::{
+use testkit::certificates::TestCa;
+use testkit::cluster::{
     Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MOVE_LEADER, PUT, RANGE, configure,
     flags, named_plan,
 };
-use crate::harness::Plan;
-use crate::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::member::Plan;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 /// Writes through one member and reads through the others, while a follower crashes, the leader crashes, and the leader
 /// shuts down.
@@ -85,8 +85,8 @@ async fn three_members_survive_single_failures() {
 
 #[tokio::test]
 async fn three_members_survive_single_failures_with_mtls() {
-    let ca = Authority::new();
-    ca.issue_for("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
     let dir = tempfile::tempdir().unwrap();
     exercise(Cluster::start(dir.path(), Some(ca))).await;
 }
@@ -172,7 +172,7 @@ async fn a_learner_is_added_promoted_made_leader_and_removed() {
     let removed: pb::MemberRemoveResponse = cluster.call(0, MEMBER_REMOVE, &remove).await;
     assert_eq!(removed.members.len(), 1);
     let mut departing = cluster.members[1].take().expect("the member is running");
-    assert!(departing.ended(WAIT_TIMEOUT).success(), "{}", cluster.log(1));
+    assert!(departing.wait_for_exit(WAIT_TIMEOUT).success(), "{}", cluster.log(1));
     assert!(started.elapsed() < WAIT_TIMEOUT);
     cluster.put(0, "alone again", "3").await;
     let unknown = cluster.try_call::<pb::MemberRemoveResponse>(0, MEMBER_REMOVE, &remove).await;
@@ -201,7 +201,7 @@ async fn clients_leave_a_removed_member() {
     let _: pb::MemberRemoveResponse = cluster.call(leader, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
     let mut removed = cluster.members[departing].take().expect("the member is running");
     let mut acknowledged = 0;
-    while removed.runs() {
+    while removed.is_running() {
         acknowledged += usize::from(client.put(&put).await.is_ok());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -267,7 +267,7 @@ async fn no_write_fails_when_a_member_leaves() {
         let mut member = cluster.members[departing].take().expect("the member is running");
         let ended = tokio::task::spawn_blocking(move || match departure {
             Departure::Stopped => member.terminate(),
-            Departure::Removed => member.ended(WAIT_TIMEOUT),
+            Departure::Removed => member.wait_for_exit(WAIT_TIMEOUT),
         });
         assert!(ended.await.unwrap().success(), "{}", cluster.log(departing));
         stop.send_replace(true);
@@ -328,7 +328,7 @@ async fn a_member_cannot_be_bootstrapped_twice() {
     cluster.kill(2);
     std::fs::remove_dir_all(&cluster.plans[2].data).expect("the directory is removed");
     let mut again = cluster.plans[2].spawn();
-    assert_eq!(again.ended(WAIT_TIMEOUT).code(), Some(1));
+    assert_eq!(again.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = cluster.log(2);
     assert!(log.contains("has already been bootstrapped"), "{log}");
 }
@@ -358,7 +358,7 @@ async fn lease_requests_succeed_through_any_member() {
             )
             .await;
         assert_eq!(none.ttl, -1);
-        let renewed = crate::harness::http_post(
+        let renewed = testkit::requests::http_post(
             &format!("127.0.0.1:{}", cluster.plans[index].client_port),
             "/v3/lease/keepalive",
             &format!("{{\"ID\":\"{id}\"}}"),

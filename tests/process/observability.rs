@@ -10,7 +10,8 @@ use http2::client::Client;
 use http2::{Encoded, Metadata};
 use prost::Message;
 
-use crate::harness::{Plan, call, connect, http, http_post};
+use testkit::member::Plan;
+use testkit::requests::{call, connect, http, http_post};
 
 fn put(key: &str) -> pb::PutRequest {
     pb::PutRequest {
@@ -252,7 +253,7 @@ fn a_low_file_descriptor_limit_fails_startup() {
     let mut plan = Plan::new(dir.path());
     plan.shell = Some("ulimit -n 150".into());
     let mut member = plan.spawn();
-    assert_eq!(member.ended(Duration::from_secs(60)).code(), Some(1));
+    assert_eq!(member.wait_for_exit(Duration::from_secs(60)).code(), Some(1));
     assert!(
         member
             .log_text()

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
 
-use crate::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_plan};
-use crate::harness::{Plan, healthy};
-use crate::wait::{self, WAIT_TIMEOUT, ensure};
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_plan};
+use testkit::member::Plan;
+use testkit::requests::is_healthy;
+use testkit::wait::{self, WAIT_TIMEOUT, ensure};
 
 /// Short timeouts, because these tests lose and regain the quorum repeatedly.
 const FAST_ELECTIONS: [(&str, &str); 2] = [("heartbeat-interval", "50"), ("election-timeout", "500")];
@@ -98,7 +99,7 @@ async fn the_cluster_survives_each_mistake() {
         (mistake.make)(&mut cluster);
         if let Some((index, reason)) = mistake.fails_to_start {
             let mut refused = cluster.members[index].take().expect("the member was started");
-            assert!(!refused.ended(WAIT_TIMEOUT).success(), "{}", mistake.description);
+            assert!(!refused.wait_for_exit(WAIT_TIMEOUT).success(), "{}", mistake.description);
             assert!(
                 cluster.log(index).contains(reason),
                 "{}:\n{}",
@@ -118,7 +119,7 @@ async fn the_cluster_survives_each_mistake() {
         );
         for (index, member) in cluster.members.iter_mut().enumerate() {
             assert!(
-                member.as_mut().is_none_or(|member| member.runs()),
+                member.as_mut().is_none_or(|member| member.is_running()),
                 "{}: m{index} has exited",
                 mistake.description
             );
@@ -151,7 +152,7 @@ async fn an_aliased_peer_url_is_logged_and_tolerated() {
     wait_until_logged(&cluster, 0, "this process itself").await;
     wait_until_logged(&cluster, 1, "(m0)").await;
     cluster.put(2, "k", "w").await;
-    assert!(cluster.members.iter_mut().flatten().all(|member| member.runs()));
+    assert!(cluster.members.iter_mut().flatten().all(|member| member.is_running()));
 }
 
 /// The peer URL of a new member must not be another member's peer or client address. The new voter would count toward
@@ -206,7 +207,7 @@ async fn force_new_cluster_causes_no_split_brain() {
     wait_until_healthy(&cluster, 0);
     cluster.restart(1);
     let mut returned = cluster.members[1].take().expect("the member was started");
-    assert!(returned.ended(WAIT_TIMEOUT).success());
+    assert!(returned.wait_for_exit(WAIT_TIMEOUT).success());
     assert!(cluster.log(1).contains("permanently removed"), "{}", cluster.log(1));
     cluster.put(0, "after", "2").await;
     let put = pb::PutRequest {
@@ -233,7 +234,7 @@ fn force_new_cluster(cluster: &mut Cluster, index: usize, times: usize) {
 fn wait_until_healthy(cluster: &Cluster, index: usize) {
     let started = Instant::now();
     let endpoint = format!("127.0.0.1:{}", cluster.plans[index].client_port);
-    while !healthy(&endpoint) {
+    while !is_healthy(&endpoint) {
         assert!(started.elapsed() < WAIT_TIMEOUT, "{}", cluster.log(index));
         std::thread::sleep(Duration::from_millis(10));
     }

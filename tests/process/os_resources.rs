@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::harness::Plan;
-use crate::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::member::Plan;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 #[tokio::test]
 async fn sharing_a_port_requires_socket_reuse_port() {
@@ -11,7 +11,7 @@ async fn sharing_a_port_requires_socket_reuse_port() {
     let plan = Plan::new(dir.path());
     let address = format!("127.0.0.1:{}", plan.client_port);
     let _other = server::accept::Listener::tcp(&address, true, &[]).expect("the port is free");
-    let refused = plan.spawn().ended(WAIT_TIMEOUT);
+    let refused = plan.spawn().wait_for_exit(WAIT_TIMEOUT);
     assert!(!refused.success(), "the port is taken");
     let member = plan.with(&["--socket-reuse-port"]).spawn();
     let ready = async || ensure(member.log_text().contains("ready to serve client requests"), "not ready");
@@ -27,7 +27,7 @@ fn mlock_locks_memory_or_fails_startup() {
     let started = std::time::Instant::now();
     while !member.log_text().contains("ready to serve client requests") {
         if member.log_text().contains("cannot lock memory") {
-            assert_eq!(member.ended(WAIT_TIMEOUT).code(), Some(1));
+            assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
             return;
         }
         assert!(started.elapsed() < WAIT_TIMEOUT, "{}", member.log_text());

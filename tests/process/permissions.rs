@@ -11,9 +11,10 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use serde_json::{Value, json};
 
 use crate::auth::{call_json, enable_auth, error_message, login};
-use crate::authority::Authority;
-use crate::cluster::Cluster;
-use crate::harness::{Plan, connect, exchange};
+use testkit::certificates::TestCa;
+use testkit::cluster::Cluster;
+use testkit::member::Plan;
+use testkit::requests::{connect, exchange};
 
 /// `a1` in base64.
 const KEY: &str = "YTE=";
@@ -155,8 +156,8 @@ async fn only_root_promotes_at_the_peer_port() {
 /// A follower cannot present the client's certificate to the leader when it forwards the promotion.
 #[tokio::test]
 async fn a_certificate_user_can_promote_through_any_member() {
-    let ca = Authority::new();
-    ca.issue_for("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start_with(dir.path(), Some(ca), &[("bcrypt-cost", "4")]);
     let leader = cluster.leader().await;

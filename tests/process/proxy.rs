@@ -13,9 +13,11 @@ use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 
 use crate::auth::{call_json, enable_auth, error_message, login};
-use crate::harness::{Member, Plan, call, connect, free_port, http};
 use crate::tls;
-use crate::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
+use testkit::member::{Member, Plan};
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, http};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -289,7 +291,7 @@ async fn the_proxy_forwards_tokens_but_not_certificate_identities() {
     };
     // With this certificate, the cluster would authenticate every client of the proxy as alice.
     let mut refused = with("alice").spawn();
-    assert!(!refused.ended(WAIT_TIMEOUT).success());
+    assert!(!refused.wait_for_exit(WAIT_TIMEOUT).success());
     assert!(
         refused.log_text().contains("cert has non empty Common Name (alice)"),
         "{}",

@@ -6,8 +6,8 @@ use api::pb::etcdserverpb as pb;
 use client::{Client, Options};
 use pb::watch_request::RequestUnion;
 
-use crate::cluster::{Cluster, PUT, RANGE};
-use crate::wait::WAIT_TIMEOUT;
+use testkit::cluster::{Cluster, PUT, RANGE};
+use testkit::wait::WAIT_TIMEOUT;
 
 fn client(cluster: &Cluster, index: usize, require_leader: bool) -> Client {
     let endpoint = format!("http://127.0.0.1:{}", cluster.plans[index].client_port);

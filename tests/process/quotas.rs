@@ -8,11 +8,12 @@ use futures_util::future::join_all;
 use http2::Code;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, PUT};
-use crate::harness::{Plan, connect, http_post};
 use crate::requests::{DELETE, GRANT, REVOKE, TXN, delete, metric, put, send, txn_with_false_compare};
-use crate::wait::wait_for_log;
 use crate::{auth, tls};
+use testkit::cluster::{Cluster, PUT};
+use testkit::member::Plan;
+use testkit::requests::{connect, http_post};
+use testkit::wait::wait_for_log;
 
 const KEY: &str = "/quorate/quotas";
 const QUOTAS: &str = "/quorate.v1.Diagnostics/Quotas";

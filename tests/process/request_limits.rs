@@ -9,7 +9,9 @@ use http2::{Code, Encoded, Metadata};
 use prost::Message;
 use world::Rng;
 
-use crate::harness::{Plan, call, connect, free_port, gofail};
+use testkit::member::Plan;
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, gofail};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";

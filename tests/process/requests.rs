@@ -7,7 +7,7 @@ use http2::client::Client;
 use http2::{Encoded, Metadata, Status};
 use prost::Message;
 
-use crate::harness::http;
+use testkit::requests::http;
 
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";

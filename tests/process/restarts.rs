@@ -1,7 +1,7 @@
 //! Restarts after a clean shutdown, and after missing more entries than the leader keeps in memory.
 
-use crate::cluster::Cluster;
-use crate::harness::Plan;
+use testkit::cluster::Cluster;
+use testkit::member::Plan;
 
 const CLEAN_SHUTDOWN_MESSAGE: &str = "the last shutdown was clean";
 

@@ -10,8 +10,9 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use prost::Message as _;
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::harness::{Member, Plan, call, connect, exchange};
 use crate::websocket;
+use testkit::member::{Member, Plan};
+use testkit::requests::{call, connect, exchange};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";

@@ -4,8 +4,8 @@
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, PUT};
-use crate::wait::{ensure, until};
+use testkit::cluster::{Cluster, PUT};
+use testkit::wait::{ensure, until};
 
 const QUOTA: i64 = 16 << 20;
 
@@ -96,6 +96,6 @@ async fn history_that_fills_a_kubernetes_database_is_compacted_in_part() {
         revision: revision - QUOTA / 150_000,
         ..Default::default()
     };
-    let found: pb::RangeResponse = cluster.try_call(0, crate::cluster::RANGE, &past).await.expect("recent history");
+    let found: pb::RangeResponse = cluster.try_call(0, testkit::cluster::RANGE, &past).await.expect("recent history");
     assert_eq!(found.count, 1);
 }

@@ -11,22 +11,23 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::client::TlsStream;
 
-use crate::authority::Authority;
-use crate::harness::{Member, Plan, call, connect_over};
-use crate::wait::wait_for_log;
+use testkit::certificates::TestCa;
+use testkit::member::{Member, Plan};
+use testkit::requests::{call, connect_over};
+use testkit::wait::wait_for_log;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 /// A CA that has issued the certificates `server` and `alice`.
-pub fn test_ca() -> Authority {
-    let ca = Authority::new();
+pub fn test_ca() -> TestCa {
+    let ca = TestCa::new();
     ca.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
     ca.issue("alice", &["alice.example"], ClientAuth, 0xab);
     ca
 }
 
 /// A plan that serves clients over HTTPS with the `server` certificate.
-fn https_plan(dir: &std::path::Path, ca: &Authority) -> Plan {
+fn https_plan(dir: &std::path::Path, ca: &TestCa) -> Plan {
     let mut plan = Plan::new(dir);
     plan.client_scheme = "https";
     let file = |flag: &str, name: &str| format!("--{flag}={}", ca.path(name));
@@ -35,7 +36,7 @@ fn https_plan(dir: &std::path::Path, ca: &Authority) -> Plan {
 }
 
 /// A plan that also requires client certificates.
-pub fn mtls_plan(dir: &std::path::Path, ca: &Authority) -> Plan {
+pub fn mtls_plan(dir: &std::path::Path, ca: &TestCa) -> Plan {
     let mut plan = https_plan(dir, ca);
     plan.extra.push(format!("--trusted-ca-file={}", ca.path("ca.pem")));
     plan.extra.push("--client-cert-auth".into());
@@ -107,7 +108,7 @@ async fn wait_for_rejection(member: &Member, count: usize) -> String {
 }
 
 /// Starts a member, and checks that alice can write the key `k`.
-pub async fn start(plan: &Plan, ca: &Authority) -> Member {
+pub async fn start(plan: &Plan, ca: &TestCa) -> Member {
     let member = plan.spawn();
     wait_for_log(&member, "serving client traffic", 1).await;
     assert!(
@@ -128,7 +129,7 @@ async fn only_trusted_client_certificates_are_accepted() {
         .expect("a response");
     assert!(response.contains("\"revision\":\"3\""), "{response}");
     // First no certificate, then one from an untrusted CA.
-    let untrusted = other.client_that_trusts(&ca.path("ca.pem"), Some("alice"));
+    let untrusted = other.client_with_root(&ca.path("ca.pem"), Some("alice"));
     for (count, config) in [(1, ca.client(None)), (2, untrusted)] {
         assert!(!put_by_grpc(&member.endpoint, config.clone()).await, "{count}");
         let line = wait_for_rejection(&member, 2 * count - 1).await;
@@ -140,7 +141,7 @@ async fn only_trusted_client_certificates_are_accepted() {
         wait_for_rejection(&member, 2 * count).await;
     }
     // Plaintext is rejected too.
-    let plain = crate::harness::http(&member.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
+    let plain = testkit::requests::http(&member.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
     assert!(!plain.contains("HTTP/1.1 200"), "{plain}");
     assert!(put_by_grpc(&member.endpoint, ca.client(Some("alice"))).await);
     assert!(member.terminate().success());
@@ -183,7 +184,7 @@ async fn certificates_and_crls_are_reloaded_without_a_restart() {
 #[tokio::test]
 async fn auto_tls_serves_a_self_signed_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ca = Authority::new();
+    let ca = TestCa::new();
     let mut plan = Plan::new(dir.path()).with(&["--auto-tls"]);
     plan.client_scheme = "https";
     let file = plan.data.join("fixtures/client/cert.pem").to_string_lossy().into_owned();
@@ -191,7 +192,7 @@ async fn auto_tls_serves_a_self_signed_certificate() {
         let member = plan.spawn();
         // Each start appends to the log.
         wait_for_log(&member, "serving client traffic", round + 1).await;
-        let config = ca.client_that_trusts(&file, None);
+        let config = ca.client_with_root(&file, None);
         assert!(put_by_grpc(&member.endpoint, config.clone()).await, "round {round}");
         assert!(put_by_gateway(&member.endpoint, config).await.is_some(), "round {round}");
         assert!(member.terminate().success());

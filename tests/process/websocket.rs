@@ -12,9 +12,10 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use crate::auth::call_json;
-use crate::harness::{Member, Plan, connect, http};
 use crate::tls::{handshake, test_ca};
-use crate::wait::{ensure, until};
+use testkit::member::{Member, Plan};
+use testkit::requests::{connect, http};
+use testkit::wait::{ensure, until};
 
 const KEY: &str = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 const VERSION: &str = "Sec-WebSocket-Version: 13\r\n";
@@ -224,7 +225,7 @@ async fn invalid_handshakes_are_rejected() {
     let ca = test_ca();
     let mut plan = Plan::new(dir.path()).with(&["--host-whitelist=example.com", "--cors=http://a.example:80"]);
     let url = format!("127.0.0.1:{}", plan.client_port);
-    let port = crate::harness::free_port();
+    let port = testkit::ports::free_port();
     plan.extra.extend([
         format!("--listen-client-urls=http://{url},https://127.0.0.1:{port}"),
         format!("--cert-file={}", ca.path("server.pem")),
@@ -270,7 +271,7 @@ async fn a_long_message_is_one_frame() {
     let dir = tempfile::tempdir().expect("a directory");
     let member = Plan::new(dir.path()).start();
     let put = json!({"key": "aw==", "value": "A".repeat(200_000)}).to_string();
-    crate::harness::http_post(&member.endpoint, "/v3/kv/put", &put).expect("a put");
+    testkit::requests::http_post(&member.endpoint, "/v3/kv/put", &put).expect("a put");
     let mut socket = open(tcp(&member).await, "/v3/kv/range", "").await;
     send_json(&mut socket, json!({"key": "aw=="})).await;
     let raw = socket.get_mut();

@@ -131,7 +131,10 @@ fn detects_unknown_flags() {
 
 fn differences() -> String {
     let mut pages = pages().into_iter();
-    pages.find(|(page, _)| page.ends_with("docs/reference/differences.md")).expect("the page").1
+    pages
+        .find(|(page, _)| page.ends_with("docs/reference/differences.md"))
+        .expect("the page")
+        .1
 }
 
 /// etcd's users look up unfamiliar flags on that page.
@@ -160,7 +163,10 @@ fn differences_page_lists_constant_metrics() {
     let wrong: Vec<&str> = names
         .filter(|name| row.contains(&format!("`{name}`")) == is_idle(&format!("go_memstats_{name}")))
         .collect();
-    assert!(wrong.is_empty(), "docs/reference/differences.md is wrong on go_memstats_: {wrong:?}");
+    assert!(
+        wrong.is_empty(),
+        "docs/reference/differences.md is wrong on go_memstats_: {wrong:?}"
+    );
     // The proxy's metrics are zero on etcd members too.
     let documented = ["go_memstats_", "go_gc_", "etcd_debugging_store_", "etcd_grpc_proxy_"];
     let names = IDLE.iter().flat_map(|(_, names)| *names);

@@ -6,10 +6,10 @@ use anyhow::{Context, bail};
 use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::authority::Authority;
 use crate::member::{ClusterSpec, Member};
-use crate::network::{Network, address};
 use crate::options::Options;
+use testkit::certificates::TestCa;
+use testkit::network::{Network, address};
 
 pub struct Cluster {
     pub members: Vec<Member>,
@@ -127,11 +127,11 @@ impl Cluster {
 }
 
 /// With `--tls`, issues a certificate for each member and one for the clients.
-pub fn certificates(options: &Options) -> Option<Authority> {
+pub fn certificates(options: &Options) -> Option<TestCa> {
     let make = || {
-        let ca = Authority::new();
+        let ca = TestCa::new();
         let issue = |name: &str, hosts: &[&str], serial| {
-            ca.issue_for(name, hosts, vec![ServerAuth, ClientAuth], serial);
+            ca.issue_with_usages(name, hosts, vec![ServerAuth, ClientAuth], serial);
         };
         for number in 1..=options.members.len() as u8 {
             issue(&format!("m{number}"), &[&address(number).to_string()], number.into());

@@ -1,9 +1,7 @@
 //! `faults dns`: serves the SRV records of one domain, for tests of DNS discovery.
 
 use anyhow::bail;
-
-#[path = "../../process/dns.rs"]
-mod server;
+use testkit::dns;
 
 pub const HELP: &str = "\
   faults dns ADDRESS DOMAIN HOST...
@@ -17,13 +15,13 @@ pub fn run(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<std::c
     };
     let hosts: Vec<String> = arguments.collect();
     let services = [("server-ssl", 2380), ("client-ssl", 2379)].map(|(service, port)| {
-        let records: Vec<server::Srv> = hosts.iter().map(|host| (0, 0, port, host.clone())).collect();
+        let records: Vec<dns::Srv> = hosts.iter().map(|host| (0, 0, port, host.clone())).collect();
         (format!("_etcd-{service}._tcp.{domain}"), records)
     });
-    server::serve(&address, move |name, _| {
+    dns::serve(&address, move |name, _| {
         match services.iter().find(|(service, _)| service == name) {
-            Some((_, records)) => (server::FOUND, records.clone()),
-            None => (server::NO_SUCH_NAME, Vec::new()),
+            Some((_, records)) => (dns::NOERROR, records.clone()),
+            None => (dns::NXDOMAIN, Vec::new()),
         }
     });
     loop {

@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use sim::cluster::SimRng;
 
 use crate::cluster::Cluster;
-use crate::network::{CLIENTS, Link};
 use crate::options::{BinaryKind, Options};
+use testkit::network::{CLIENTS, Link};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {

@@ -9,9 +9,6 @@
 //! - Control: `options`, `fault`, `run` and `report`.
 //! - Subcommands for `tests/handbook`: `writer` and `dns`.
 
-#[path = "../../process/authority.rs"]
-#[expect(dead_code, reason = "the tests of processes need more of it")]
-mod authority;
 mod cluster;
 mod dns;
 mod endpoints;
@@ -20,18 +17,17 @@ mod history;
 mod kv_clients;
 mod load;
 mod member;
-mod network;
 mod options;
 mod recorder;
 mod report;
 mod run;
-mod sandbox;
 mod watchers;
 mod writer;
 
 use std::process::ExitCode;
 
 use options::Options;
+use testkit::sandbox;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();

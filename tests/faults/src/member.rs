@@ -11,11 +11,11 @@ use anyhow::{Context, bail};
 use client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::authority::Authority;
 use crate::endpoints::Endpoints;
-use crate::network::{address, namespace};
 use crate::options::{BinaryKind, Options};
-use crate::sandbox::command;
+use testkit::certificates::TestCa;
+use testkit::network::{address, namespace};
+use testkit::sandbox::command;
 
 /// The gofail port of a member that was built with failpoints.
 pub const GOFAIL_PORT: u16 = 22381;
@@ -40,7 +40,7 @@ pub struct Member {
 /// The settings that all members of a cluster share.
 pub struct ClusterSpec<'a> {
     pub options: &'a Options,
-    pub tls: Option<&'a Authority>,
+    pub tls: Option<&'a TestCa>,
     pub dir: &'a Path,
     /// If set, each member gets a tmpfs of this size.
     pub disk_bytes: Option<u64>,
@@ -80,7 +80,7 @@ impl ClusterSpec<'_> {
             format!("--heartbeat-interval={}", self.options.heartbeat.as_millis()),
             format!("--election-timeout={}", self.options.election.as_millis()),
         ];
-        let tls_flags = self.tls.map(|ca| ca.flags_of(&format!("m{number}")));
+        let tls_flags = self.tls.map(|ca| ca.mtls_flags(&format!("m{number}")));
         flags.extend(tls_flags.into_iter().flatten().map(|(name, value)| format!("--{name}={value}")));
         flags.extend(self.options.member_flags.iter().cloned());
         flags
@@ -145,7 +145,7 @@ impl Member {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        let child = production::slow_fsync::spawn(&mut command, self.fsync_delay)
+        let child = testkit::slow_fsync::spawn(&mut command, self.fsync_delay)
             .with_context(|| format!("m{} can't be started", self.number))?;
         self.child = Some(child);
         Ok(())

@@ -17,11 +17,11 @@ use crate::history::{History, has_leases};
 use crate::kv_clients::KvClients;
 use crate::load::Load;
 use crate::member::ClusterSpec;
-use crate::network::Network;
 use crate::options::Options;
 use crate::recorder::Recorder;
 use crate::report::FaultReport;
 use crate::watchers::Watchers;
+use testkit::network::Network;
 
 /// How long a cluster may take to recover, or to acknowledge a write during a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,10 +7,10 @@ use api::pb::etcdserverpb as pb;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use super::member_scenarios::put;
-use crate::authority::Authority;
-use crate::cluster::{Cluster, ConfigStyle, MEMBER_ADD, PUT, RANGE, configure, flags, named_plan};
-use crate::harness::Plan;
-use crate::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::certificates::TestCa;
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, PUT, RANGE, configure, flags, named_plan};
+use testkit::member::Plan;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 const MEMBER_UPDATE: &str = "/etcdserverpb.Cluster/MemberUpdate";
@@ -124,7 +124,10 @@ pub async fn crash_during_snapshot_install(dir: &Path) {
     let crash = ("GOFAIL_FAILPOINTS".to_owned(), "applyBeforeOpenSnapshot=panic".to_owned());
     cluster.plans[lagging].environment.push(crash);
     cluster.restart(lagging);
-    cluster.members[lagging].take().expect("the member is running").ended(WAIT_TIMEOUT);
+    cluster.members[lagging]
+        .take()
+        .expect("the member is running")
+        .wait_for_exit(WAIT_TIMEOUT);
     cluster.plans[lagging].environment.pop();
     cluster.restart(lagging);
     cluster.get(lagging, "k", false).await;
@@ -142,20 +145,20 @@ pub async fn rolled_back_database(dir: &Path) {
     let (member, plan) = tokio::task::spawn_blocking(move || (plan.start(), plan))
         .await
         .expect("the member starts");
-    let client = crate::harness::connect(&member.endpoint).await.expect("a connection");
+    let client = testkit::requests::connect(&member.endpoint).await.expect("a connection");
     while member.log_text().matches("saved snapshot to disk").count() < 2 {
-        let done = crate::harness::call::<pb::PutResponse>(&client, PUT, &put("k", 10)).await;
+        let done = testkit::requests::call::<pb::PutResponse>(&client, PUT, &put("k", 10)).await;
         done.expect("a put");
     }
     assert!(member.terminate().success());
     std::fs::write(&database, old).expect("the database is rolled back");
-    assert!(!plan.spawn().ended(WAIT_TIMEOUT).success());
+    assert!(!plan.spawn().wait_for_exit(WAIT_TIMEOUT).success());
 }
 
 /// Starts members whose certificate is valid only for `address`, and waits until each of `expected` is in some log.
 async fn expect_peer_rejection(dir: &Path, address: &str, extra_flags: &[(&'static str, &str)], expected: &[&str]) {
-    let ca = Authority::new();
-    ca.issue_for("member", &[address], vec![ServerAuth, ClientAuth], 1);
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &[address], vec![ServerAuth, ClientAuth], 1);
     let cluster = Cluster::start_with(dir, Some(ca), extra_flags);
     let is_logged = |text: &&str| (0..3).any(|index| cluster.log(index).contains(text));
     let check = async || ensure(expected.iter().all(is_logged), "a line is missing");

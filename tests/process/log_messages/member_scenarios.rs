@@ -13,9 +13,11 @@ use http2::{Encoded, Metadata, Status};
 use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::authority::Authority;
-use crate::harness::{ETCD, Member, Plan, call, connect, free_port, gofail, http};
-use crate::wait::{ensure, until, wait_for_log};
+use testkit::certificates::TestCa;
+use testkit::member::{Member, Plan, etcd_binary};
+use testkit::ports::free_port;
+use testkit::requests::{call, connect, gofail, http};
+use testkit::wait::{ensure, until, wait_for_log};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -58,7 +60,7 @@ pub async fn startup(dir: &Path) {
 pub async fn invalid_flags(dir: &Path) {
     let metrics = format!("--listen-metrics-urls=https://127.0.0.1:{}", free_port());
     for (number, flag) in ["--v2-deprecation=not-yet", &metrics].into_iter().enumerate() {
-        let output = Command::new(ETCD).arg(flag).current_dir(dir).output().expect("etcd runs");
+        let output = Command::new(etcd_binary()).arg(flag).current_dir(dir).output().expect("etcd runs");
         assert!(!output.status.success());
         std::fs::write(dir.join(format!("{number}.log")), output.stderr).expect("a log");
     }
@@ -155,8 +157,8 @@ pub async fn downgrade(dir: &Path) {
 
 /// Sends plaintext to TLS listeners.
 pub async fn failed_handshakes(dir: &Path) {
-    let ca = Authority::new();
-    ca.issue_for("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
     let mut plan = Plan::new(dir);
     let peer = format!("127.0.0.1:{}", plan.peer_port);
     let mut arguments = vec![
@@ -183,7 +185,7 @@ pub async fn failed_handshakes(dir: &Path) {
 /// Starts the gateway and the gRPC proxy. Then starts a proxy whose certificate has a common name, which is rejected
 /// because every client would act as that user.
 pub async fn proxy(dir: &Path) {
-    let ca = Authority::new();
+    let ca = TestCa::new();
     ca.issue("named", &["127.0.0.1"], ClientAuth, 1);
     let member = start_member(Plan::new(dir)).await;
     let certificate =
@@ -205,7 +207,7 @@ pub async fn proxy(dir: &Path) {
         plan.arguments = Some(arguments);
         let mut proxy = plan.spawn();
         let log = plan.log.clone();
-        let check = async || ensure(!proxy.runs() || proxy.log_text().contains(line), line);
+        let check = async || ensure(!proxy.is_running() || proxy.log_text().contains(line), line);
         until(check, || std::fs::read_to_string(&log).unwrap_or_default()).await;
     }
 }

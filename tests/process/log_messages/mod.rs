@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::wait::WAIT_TIMEOUT;
 use cluster_scenarios::{
     crash_during_snapshot_install, disallowed_peer_hostname, leader_failures, membership_changes, rolled_back_database,
     snapshot_catch_up, wrong_certificate_address,
@@ -17,6 +16,7 @@ use cluster_scenarios::{
 use member_scenarios::{
     downgrade, failed_handshakes, invalid_flags, proxy, quota_exceeded, slow_disk, slow_requests, startup,
 };
+use testkit::wait::WAIT_TIMEOUT;
 
 /// An expected log line: level, message and fields. A field is `name` or `name=value`, and `*` matches any text. An
 /// empty level means a plain-text line instead of JSON.

@@ -1,8 +1,6 @@
-//! The production profile that `bench`, `tests/faults` and `tests/kubernetes` share: network delay, slow fsyncs and a
+//! The production profile that `tests/go`, `tests/faults` and `tests/kubernetes` share: network delay, slow fsyncs and a
 //! Kubernetes-shaped workload. Callers add three members and mTLS.
 
-pub mod delay;
-pub mod slow_fsync;
 pub mod workload;
 
 use std::time::Duration;

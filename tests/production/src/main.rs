@@ -3,8 +3,9 @@
 use std::process::Command;
 
 use anyhow::{bail, ensure};
-use production::{FSYNC, ROUND_TRIP, delay, slow_fsync};
+use production::{FSYNC, ROUND_TRIP};
 use rustix::process::{Pid, Signal, kill_process};
+use testkit::{delay, slow_fsync};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]

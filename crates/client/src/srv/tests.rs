@@ -1,10 +1,7 @@
 //! The resolver against a small DNS server.
 
 use super::*;
-use dns::{FOUND, NO_SUCH_NAME};
-
-#[path = "../../../../tests/process/dns.rs"]
-mod dns;
+use testkit::dns::{self, NOERROR, NXDOMAIN};
 
 fn record(priority: u16, weight: u16, port: u16, target: &str) -> dns::Srv {
     (priority, weight, port, target.to_owned())
@@ -14,15 +11,15 @@ fn record(priority: u16, weight: u16, port: u16, target: &str) -> dns::Srv {
 fn discovers_client_urls() {
     let address = dns::serve("127.0.0.1:0", |name, tcp| match (name, tcp) {
         ("_etcd-client._tcp.example.com", _) => (
-            FOUND,
+            NOERROR,
             vec![record(2, 0, 3, "c"), record(1, 0, 1, "a.example.com"), record(1, 5, 2, "b")],
         ),
         // A truncated response makes the resolver retry over TCP.
-        ("_etcd-client-ssl-x._tcp.example.com", false) => (FOUND | 0x0200, Vec::new()),
-        ("_etcd-client-ssl-x._tcp.example.com", true) => (FOUND, vec![record(0, 0, 4, "d")]),
+        ("_etcd-client-ssl-x._tcp.example.com", false) => (NOERROR | 0x0200, Vec::new()),
+        ("_etcd-client-ssl-x._tcp.example.com", true) => (NOERROR, vec![record(0, 0, 4, "d")]),
         // SERVFAIL.
         ("_etcd-client._tcp.broken.com", _) => (0x8182, Vec::new()),
-        _ => (NO_SUCH_NAME, Vec::new()),
+        _ => (NXDOMAIN, Vec::new()),
     });
     let resolver = Resolver {
         servers: vec![address],
@@ -49,8 +46,8 @@ fn discovers_client_urls() {
 #[test]
 fn tries_the_search_list_and_the_next_server() {
     let address = dns::serve("127.0.0.1:0", |name, _| match name {
-        "_etcd-server._tcp.cluster.corp.example" => (FOUND, vec![record(0, 0, 1, "a")]),
-        _ => (NO_SUCH_NAME, Vec::new()),
+        "_etcd-server._tcp.cluster.corp.example" => (NOERROR, vec![record(0, 0, 1, "a")]),
+        _ => (NXDOMAIN, Vec::new()),
     });
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let resolver = Resolver {

@@ -1,22 +1,22 @@
 //! In-memory TLS handshakes between two members.
 
-use super::tests::issuing::Authority;
 use super::*;
 use base64::Engine;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
 use std::net::IpAddr;
+use testkit::certificates::TestCa;
 
-fn authority() -> Authority {
-    let authority = Authority::new();
+fn authority() -> TestCa {
+    let authority = TestCa::new();
     authority.issue("server", &["localhost", "127.0.0.1"], ServerAuth, 1);
     authority.issue("client", &["peer.example"], ClientAuth, 2);
     authority
 }
 
 /// The peer TLS flags of a member whose certificates this CA issued.
-fn settings(authority: &Authority) -> TlsSettings {
+fn settings(authority: &TestCa) -> TlsSettings {
     TlsSettings {
         cert_file: authority.path("server.pem"),
         key_file: authority.path("server.key"),

@@ -7,14 +7,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConnection};
 use std::path::{Path, PathBuf};
 
-// Shared with the process tests.
-#[path = "../../../../tests/process/authority.rs"]
-#[expect(dead_code, reason = "they need more of it")]
-pub(super) mod issuing;
+use testkit::certificates::TestCa;
 
-use issuing::Authority;
-
-fn settings(authority: &Authority) -> TlsSettings {
+fn settings(authority: &TestCa) -> TlsSettings {
     TlsSettings {
         cert_file: authority.path("server.pem"),
         key_file: authority.path("server.key"),
@@ -22,8 +17,8 @@ fn settings(authority: &Authority) -> TlsSettings {
     }
 }
 
-fn authority() -> Authority {
-    let authority = Authority::new();
+fn authority() -> TestCa {
+    let authority = TestCa::new();
     authority.issue("server", &["localhost", "127.0.0.1"], ExtendedKeyUsagePurpose::ServerAuth, 1);
     authority.issue("alice", &["alice.example", "10.0.0.7"], ExtendedKeyUsagePurpose::ClientAuth, 0xab);
     authority

@@ -33,10 +33,10 @@ async fn key_value(client: &mut Client) -> Outcome {
 
 async fn transaction(client: &mut Client) -> Outcome {
     let create = || {
-        Txn::new().when([Compare::version("rs/t", CompareOp::Equal, 0)]).and_then([TxnOp::put("rs/t", "x",
-            None)]).or_else([TxnOp::get(
-            "rs/t", None,
-        )])
+        Txn::new()
+            .when([Compare::version("rs/t", CompareOp::Equal, 0)])
+            .and_then([TxnOp::put("rs/t", "x", None)])
+            .or_else([TxnOp::get("rs/t", None)])
     };
     assert!(client.txn(create()).await?.succeeded());
     assert!(!client.txn(create()).await?.succeeded());

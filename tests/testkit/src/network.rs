@@ -14,7 +14,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use sim::cluster::SimRng;
+use world::Rng;
+use world::os::SplitMix;
 
 use crate::sandbox::command;
 
@@ -114,7 +115,7 @@ impl Network {
 
 impl Router {
     fn read(&self, from: usize) {
-        let mut rng = SimRng::new(from as u64);
+        let mut rng = SplitMix(from as u64);
         let mut packet = [0; MTU_BYTES];
         while let Ok(size) = (&self.devices[from]).read(&mut packet) {
             let packet = &packet[..size];
@@ -128,7 +129,7 @@ impl Router {
         }
     }
 
-    fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SimRng) {
+    fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SplitMix) {
         let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
         if link.is_cut || rng.below(1000) < u64::from(link.loss) {
             return;

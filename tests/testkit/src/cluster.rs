@@ -8,8 +8,9 @@ use http2::Status;
 use http2::client::Client;
 use prost::Message;
 
-use crate::authority::Authority;
-use crate::harness::{Member, Plan, call, connect, connect_over};
+use crate::certificates::TestCa;
+use crate::member::{Member, Plan};
+use crate::requests::{call, connect, connect_over};
 use crate::wait::{ensure, until};
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
@@ -39,17 +40,17 @@ pub enum ConfigStyle {
 pub struct Cluster {
     pub plans: Vec<Plan>,
     pub members: Vec<Option<Member>>,
-    pub tls: Option<Authority>,
+    pub tls: Option<TestCa>,
 }
 
 impl Cluster {
     /// Starts three members of a new cluster, each with a different [`ConfigStyle`]. Does not wait until they serve.
-    pub fn start(dir: &Path, tls: Option<Authority>) -> Cluster {
+    pub fn start(dir: &Path, tls: Option<TestCa>) -> Cluster {
         Cluster::start_with(dir, tls, &[])
     }
 
     /// Like [`Self::start`], with extra flags for every member.
-    pub fn start_with(dir: &Path, tls: Option<Authority>, extra_flags: &[(&'static str, &str)]) -> Cluster {
+    pub fn start_with(dir: &Path, tls: Option<TestCa>, extra_flags: &[(&'static str, &str)]) -> Cluster {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let mut plans: Vec<Plan> = (0..3).map(|index| named_plan(dir, index)).collect();
         let initial: Vec<String> = plans
@@ -72,7 +73,7 @@ impl Cluster {
                 }
             }
             if let Some(ca) = &tls {
-                flags.extend(ca.flags_of("member"));
+                flags.extend(ca.mtls_flags("member"));
             }
             configure(&mut plans[index], dir, index, &flags, style);
         }

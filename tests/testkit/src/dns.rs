@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 
 /// The header flags of a NOERROR response.
-pub const FOUND: u16 = 0x8180;
+pub const NOERROR: u16 = 0x8180;
 /// The header flags of an NXDOMAIN response.
-pub const NO_SUCH_NAME: u16 = 0x8183;
+pub const NXDOMAIN: u16 = 0x8183;
 
 /// Priority, weight, port and target. An entry whose target is an IPv4 address is served as an A record instead.
 pub type Srv = (u16, u16, u16, String);
@@ -32,8 +32,11 @@ pub fn serve(address: &str, reply: impl Fn(&str, bool) -> (u16, Vec<Srv>) + Send
         while let Ok((length, from)) = udp.recv_from(&mut buffer) {
             let query = &buffer[..length];
             // A response with the wrong ID arrives first. The resolver must ignore it.
-            let mut wrong_id =
-                encode_response(query, FOUND, &[(0, 0, 1, "foreign".to_owned()), (0, 0, 1, "127.0.0.99".to_owned())]);
+            let mut wrong_id = encode_response(
+                query,
+                NOERROR,
+                &[(0, 0, 1, "foreign".to_owned()), (0, 0, 1, "127.0.0.99".to_owned())],
+            );
             wrong_id[0] ^= 1;
             let (flags, records) = reply(&query_name(query), false);
             for message in [wrong_id, encode_response(query, flags, &records)] {

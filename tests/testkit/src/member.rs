@@ -4,16 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use http2::client::{Client, Options};
-use http2::{Encoded, Metadata, Status};
-use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
+use crate::ports::free_port;
+use crate::requests::is_healthy;
 
-#[path = "../../bench/src/ports.rs"]
-mod ports;
-pub use ports::free_port;
-
-pub const ETCD: &str = env!("CARGO_BIN_EXE_etcd");
+/// The path of the `etcd` binary. Cargo provides it only to the tests of its package, `crates/server`.
+pub fn etcd_binary() -> PathBuf {
+    std::env::var_os("CARGO_BIN_EXE_etcd").expect("run this test through cargo").into()
+}
 
 /// A running member, killed on drop.
 pub struct Member {
@@ -88,10 +85,10 @@ impl Plan {
         let mut command = match &self.shell {
             Some(shell) => {
                 let mut command = Command::new("sh");
-                command.arg("-c").arg(format!("{shell}; exec \"$0\" \"$@\"")).arg(ETCD);
+                command.arg("-c").arg(format!("{shell}; exec \"$0\" \"$@\"")).arg(etcd_binary());
                 command
             }
-            None => Command::new(ETCD),
+            None => Command::new(etcd_binary()),
         };
         let child = command
             .args(self.arguments())
@@ -111,7 +108,7 @@ impl Plan {
     pub fn start(&self) -> Member {
         let mut member = self.spawn();
         let started = Instant::now();
-        while !healthy(&member.endpoint) {
+        while !is_healthy(&member.endpoint) {
             if let Some(status) = member.child.try_wait().expect("the child's status is readable") {
                 panic!("etcd exited with {status} before it served:\n{}", member.log_text());
             }
@@ -176,12 +173,12 @@ impl Member {
     }
 
     /// Whether the process is still running.
-    pub fn runs(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.try_wait().expect("the child's status is readable").is_none()
     }
 
     /// Waits for the process to exit without being signalled. Panics after `timeout`.
-    pub fn ended(&mut self, timeout: Duration) -> std::process::ExitStatus {
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> std::process::ExitStatus {
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("the child's status is readable") {
@@ -199,72 +196,4 @@ impl Drop for Member {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Sends one HTTP request without a body, and returns the raw response.
-pub fn http(endpoint: &str, request: &str) -> Option<String> {
-    exchange(endpoint, request, "")
-}
-
-/// Sends one HTTP request, and returns the raw response. `head` is the request line and any extra headers.
-pub fn exchange(endpoint: &str, head: &str, body: &str) -> Option<String> {
-    use std::io::{Read, Write};
-    let mut stream = std::net::TcpStream::connect(endpoint).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
-    stream
-        .write_all(format!("{head}\r\nHost: localhost\r\nConnection: close\r\n\r\n{body}").as_bytes())
-        .ok()?;
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).ok()?;
-    Some(String::from_utf8_lossy(&response).into_owned())
-}
-
-/// Sends a request to a member's gofail endpoint, which must accept it.
-pub fn gofail(address: &str, method: &str, path: &str, terms: &str) {
-    let length = terms.len();
-    let response = exchange(address, &format!("{method} {path} HTTP/1.1\r\nContent-Length: {length}"), terms)
-        .expect("gofail responds");
-    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
-}
-
-/// Sends a POST, and returns the raw response.
-pub fn http_post(endpoint: &str, path: &str, body: &str) -> Option<String> {
-    exchange(endpoint, &format!("POST {path} HTTP/1.1\r\nContent-Length: {}", body.len()), body)
-}
-
-/// Whether a member serves and has a leader.
-pub fn healthy(endpoint: &str) -> bool {
-    http(endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("\"health\":\"true\""))
-}
-
-/// Opens a plaintext gRPC connection.
-pub async fn connect(endpoint: &str) -> std::io::Result<Client> {
-    let socket = tokio::net::TcpStream::connect(endpoint).await?;
-    socket.set_nodelay(true)?;
-    Ok(connect_over(endpoint, socket))
-}
-
-/// Opens a gRPC connection over an established stream.
-pub fn connect_over(endpoint: &str, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Client {
-    let options = Options {
-        authority: endpoint.to_owned(),
-        max_send_message_bytes: 64 << 20,
-        ..Options::default()
-    };
-    let (client, connection) = http2::client::connect(stream, options);
-    tokio::spawn(connection);
-    client
-}
-
-/// Makes one unary call.
-pub async fn call<A: Message + Default>(
-    client: &Client,
-    path: &'static str,
-    request: &impl Message,
-) -> Result<A, Status> {
-    let response = client
-        .unary(path, &Metadata::new(), None, Encoded::message(request))
-        .await
-        .map_err(|error| error.status)?;
-    Ok(A::decode(response).expect("the response decodes"))
 }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use crate::harness::Member;
+use crate::member::Member;
 
 /// Longer than any wait in a passing test.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,20 +13,26 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 /// A self-signed CA in a temporary directory. Its certificate is `ca.pem`.
-pub struct Authority {
+pub struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     directory: tempfile::TempDir,
 }
 
-impl Authority {
-    pub fn new() -> Authority {
+impl Default for TestCa {
+    fn default() -> TestCa {
+        TestCa::new()
+    }
+}
+
+impl TestCa {
+    pub fn new() -> TestCa {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "authority");
         let key = KeyPair::generate().unwrap();
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Authority {
+        TestCa {
             issuer: Issuer::new(params, key),
             directory,
         }
@@ -38,13 +44,13 @@ impl Authority {
 
     /// Writes `NAME.pem` and `NAME.key`.
     pub fn issue(&self, name: &str, hosts: &[&str], usage: ExtendedKeyUsagePurpose, serial: u64) {
-        self.issue_for(name, hosts, vec![usage], serial);
+        self.issue_with_usages(name, hosts, vec![usage], serial);
     }
 
     /// Like [`Self::issue`], with several key usages: a member is both server and client to its peers.
     ///
     /// The name `nameless` gets no common name, as the gRPC proxy requires of its client certificate.
-    pub fn issue_for(&self, name: &str, hosts: &[&str], usages: Vec<ExtendedKeyUsagePurpose>, serial: u64) {
+    pub fn issue_with_usages(&self, name: &str, hosts: &[&str], usages: Vec<ExtendedKeyUsagePurpose>, serial: u64) {
         let mut params =
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
         params.distinguished_name = DistinguishedName::new();
@@ -60,7 +66,7 @@ impl Authority {
     }
 
     /// The flags for mTLS on a member's client and peer listeners, with the certificate `name` and this CA.
-    pub fn flags_of(&self, name: &str) -> Vec<(&'static str, String)> {
+    pub fn mtls_flags(&self, name: &str) -> Vec<(&'static str, String)> {
         let (ca_file, certificate, key) = (
             self.path("ca.pem"),
             self.path(&format!("{name}.pem")),
@@ -80,12 +86,12 @@ impl Authority {
 
     /// A client configuration that trusts this CA and presents the named certificate, if any.
     pub fn client(&self, certificate: Option<&str>) -> ClientConfig {
-        self.client_that_trusts(&self.path("ca.pem"), certificate)
+        self.client_with_root(&self.path("ca.pem"), certificate)
     }
 
     /// A client configuration that trusts the certificate in the file `root` and presents the named certificate, if
     /// any.
-    pub fn client_that_trusts(&self, root: &str, certificate: Option<&str>) -> ClientConfig {
+    pub fn client_with_root(&self, root: &str, certificate: Option<&str>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(root).unwrap()).unwrap();
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
