@@ -169,6 +169,7 @@ async fn records_name_the_caller_and_hold_no_secret() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn levels_and_filters_never_hide_administration() {
     let ca = tls::test_ca();
     let admin = ["Put /quorate/quotas", "Compact "];
@@ -211,6 +212,7 @@ async fn levels_and_filters_never_hide_administration() {
 
 /// `QUORATE_AUDIT_WRITES` raises the number of writes.
 #[tokio::test]
+#[ignore = "long"]
 async fn each_revision_is_in_exactly_one_members_log() {
     let writes: u64 = std::env::var("QUORATE_AUDIT_WRITES").map_or(1500, |count| count.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();

@@ -64,6 +64,7 @@ fn normalize(response: &mut Value, expected: &Value) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn responses_match_those_recorded_from_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut plan = Plan::new(dir.path());

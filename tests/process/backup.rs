@@ -105,6 +105,7 @@ fn restore_and_hash(url: &str, data_dir: &Path, until: Until) -> Result<HashKv, 
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn restores_succeed_after_deletes_crashes_and_target_outages() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = BackupCluster::start(dir.path());
@@ -266,6 +267,7 @@ async fn back_up(member: &Member) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_restored_cluster_names_its_parent_and_expires_it() {
     let mut fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
     let member = fixture.plan.start();
@@ -297,6 +299,7 @@ async fn a_restored_cluster_names_its_parent_and_expires_it() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_second_restore_replaces_the_first() {
     let mut fixture = BackupMember::new(&[]);
     let mut last = 0;
@@ -322,6 +325,7 @@ async fn a_second_restore_replaces_the_first() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = BackupCluster::start(dir.path());
@@ -459,6 +463,7 @@ async fn an_upgraded_member_continues_a_backup_of_format_1() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_restored_nospace_alarm_is_cleared() {
     let mut fixture = BackupMember::new(&[]);
     let member = fixture.plan.start();

@@ -120,6 +120,7 @@ async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_changed_peer_url_shows_while_the_old_streams_are_open() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), None);

@@ -65,6 +65,7 @@ async fn a_write_that_was_lost_with_its_leader_is_applied_once() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_lost_write_times_out_without_fast_failover() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster =

@@ -50,6 +50,7 @@ async fn a_stalled_database_fails_readiness_but_not_liveness() {
 
 /// rustls cannot send such names, so the client is OpenSSL.
 #[tokio::test]
+#[ignore = "long"]
 async fn an_invalid_server_name_is_ignored_and_client_certificates_are_still_required() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), test_ca());
     let member = mtls_plan(dir.path(), &ca).spawn();

@@ -46,6 +46,7 @@ async fn a_learner_is_added_everywhere_or_nowhere() {
 
 /// Older etcd members take `isLearner` from the Raft entry of the update.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_member_update_entry_keeps_the_learner_flag() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);

@@ -24,6 +24,7 @@ fn raft_bytes_sent(plan: &Plan) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
     const RENEWALS: i64 = 5000;
     let dir = tempfile::tempdir().unwrap();

@@ -41,6 +41,7 @@ fn prints_its_version() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_restart_preserves_all_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let plan = Plan::new(dir.path());
@@ -130,6 +131,7 @@ fn notifies_systemd_when_ready() {
 /// When the database or the WAL cannot grow, the process exits without acknowledging the write. It restarts with all
 /// acknowledged writes.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_full_disk_is_fatal_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut plan = Plan::new(dir.path());

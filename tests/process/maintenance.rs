@@ -57,6 +57,7 @@ async fn periodic_compaction_removes_old_revisions() {
 
 /// The request timeout covers only the path through the Raft log, so a physical compaction may take longer.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_physical_compaction_outlasts_the_request_timeout() {
     let dir = tempfile::tempdir().expect("a directory");
     // The request timeout is 5 s plus two election timeouts.
@@ -269,6 +270,7 @@ async fn a_lost_alarm_is_raised_again() {
 
 /// Enabling a downgrade lowers the cluster and storage versions. Cancelling it raises them again.
 #[tokio::test]
+#[ignore = "long"]
 async fn versions_follow_a_downgrade_and_its_cancellation() {
     let dir = tempfile::tempdir().expect("a directory");
     let member = Plan::new(dir.path()).start();

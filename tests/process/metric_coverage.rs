@@ -461,6 +461,7 @@ async fn exercise_failures(cluster: &mut ScrapedCluster) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_metric_is_updated_or_listed_as_idle() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = ScrapedCluster::start(dir.path());

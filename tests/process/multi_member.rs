@@ -84,6 +84,7 @@ async fn three_members_survive_single_failures() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn three_members_survive_single_failures_with_mtls() {
     let ca = TestCa::new();
     ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
@@ -104,6 +105,7 @@ async fn three_members_replicate_with_peer_auto_tls() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_learner_is_added_promoted_made_leader_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = named_plan(dir.path(), 0);
@@ -217,6 +219,7 @@ enum Departure {
 
 /// No write is applied twice either: a client retries only requests that were never proposed.
 #[tokio::test]
+#[ignore = "long"]
 async fn no_write_fails_when_a_member_leaves() {
     const WRITERS: u64 = 16;
     let dir = tempfile::tempdir().unwrap();

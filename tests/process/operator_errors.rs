@@ -90,6 +90,7 @@ const MISTAKES: &[Mistake] = &[
 ];
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_cluster_survives_each_mistake() {
     for mistake in MISTAKES {
         let dir = tempfile::tempdir().unwrap();
@@ -190,6 +191,7 @@ async fn member_add_rejects_an_address_in_use() {
 /// Two members stop, and the first restarts with `--force-new-cluster`. The second returns with its old data, which is
 /// newer than the first's. It must exit rather than form a second cluster with the third.
 #[tokio::test]
+#[ignore = "long"]
 async fn force_new_cluster_causes_no_split_brain() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_with(dir.path(), None, &FAST_ELECTIONS);

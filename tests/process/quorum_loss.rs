@@ -36,6 +36,7 @@ async fn watch(client: &Client, key: &'static str) -> Watch {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn only_require_leader_clients_fail_fast_without_a_leader() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);

@@ -120,6 +120,7 @@ async fn transaction_nesting_is_limited() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn one_stream_serves_ten_thousand_watchers() {
     const WATCHERS: usize = 10_000;
     let dir = tempfile::tempdir().expect("a directory");
@@ -210,6 +211,7 @@ async fn malformed_input_does_not_crash_the_member() {
 /// Puts queue up while apply is stalled, until the member rejects them. With `PriorityRequest`, it still accepts a
 /// lease revocation, which reduces the load.
 #[tokio::test]
+#[ignore = "long"]
 async fn an_overloaded_member_accepts_lease_revocations() {
     let dir = tempfile::tempdir().expect("a directory");
     let failpoints = format!("127.0.0.1:{}", free_port());

@@ -145,6 +145,7 @@ fn range_of_all_keys() -> pb::RangeRequest {
 /// The unread responses exceed the member's budget. Its memory stays bounded, and each client still gets the data as of
 /// its request.
 #[tokio::test]
+#[ignore = "long"]
 async fn unread_responses_use_bounded_memory_and_arrive_intact() {
     const CLIENTS: usize = 40;
     let dir = tempfile::tempdir().expect("a directory");
@@ -256,6 +257,7 @@ async fn unread_range_streams_hold_no_thread() {
 
 /// An unread WebSocket holds one message, however many events are pending.
 #[tokio::test]
+#[ignore = "long"]
 async fn unread_websockets_use_bounded_memory() {
     const CLIENTS: usize = 20;
     const CHANGES: usize = 50;

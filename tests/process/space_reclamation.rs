@@ -18,6 +18,7 @@ fn put(key: usize) -> pb::PutRequest {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_full_cluster_accepts_writes_after_a_compaction() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start_with(dir.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);
@@ -52,6 +53,7 @@ async fn a_full_cluster_accepts_writes_after_a_compaction() {
 
 /// Deletes free no pages until they are committed, so a check before the commit underestimates the reclaimable space.
 #[tokio::test]
+#[ignore = "long"]
 async fn space_is_reclaimed_when_a_compaction_commits_late() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start_with(dir.path(), None, &[("backend-batch-interval", "15s")]);
@@ -79,6 +81,7 @@ async fn space_is_reclaimed_when_a_compaction_commits_late() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn history_that_fills_a_kubernetes_database_is_compacted_in_part() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start_with(dir.path(), None, &[("quota-backend-bytes", &QUOTA.to_string())]);

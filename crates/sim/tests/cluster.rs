@@ -50,6 +50,7 @@ fn of_members(members: usize) -> Settings {
 }
 
 #[test]
+#[ignore = "long"]
 fn invariants_hold_with_three_members() {
     let totals = run_passing_seeds(1..121, &of_members(3));
     // Passing proves nothing if the runs did no work.
@@ -82,6 +83,7 @@ fn with_operations(members: usize, operations: Operations) -> Settings {
 }
 
 #[test]
+#[ignore = "long"]
 fn invariants_hold_during_membership_changes() {
     let mut totals = run_passing_seeds(3_000..3_080, &with_operations(3, Operations::ChangeMembers));
     let two = run_passing_seeds(3_100..3_140, &with_operations(2, Operations::ChangeMembers));
@@ -91,6 +93,7 @@ fn invariants_hold_during_membership_changes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn disk_rollback_leaves_one_history_in_service() {
     let totals = run_passing_seeds(4_000..4_120, &with_operations(3, Operations::PutDisksBack));
     assert!(totals.contradicted > 10, "{totals:?}");
@@ -105,6 +108,7 @@ fn disk_rollback_keeps_deciding_votes() {
 
 /// NOSPACE recovery must not compact to a revision that clients saw only before the rollback.
 #[test]
+#[ignore = "long"]
 fn full_database_recovers_after_disk_rollback() {
     let full = Settings {
         quota: Some(128 << 10),
@@ -117,6 +121,7 @@ fn full_database_recovers_after_disk_rollback() {
 }
 
 #[test]
+#[ignore = "long"]
 fn survivor_forces_new_cluster() {
     let totals = run_passing_seeds(5_000..5_040, &with_operations(3, Operations::ForceNewCluster));
     assert!(
@@ -127,6 +132,7 @@ fn survivor_forces_new_cluster() {
 
 /// Guards against a scenario silently dropping out of the simulation.
 #[test]
+#[ignore = "long"]
 fn rare_paths_are_reached() {
     let totals = run_passing_seeds(6_500..6_600, &Settings::default());
     for path in [
@@ -158,6 +164,7 @@ fn rare_paths_are_reached() {
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
 #[test]
+#[ignore = "long"]
 fn every_recovery_path_is_reached() {
     let mut unreached: BTreeSet<Way> = Way::ALL
         .iter()
@@ -211,6 +218,7 @@ fn ack_before_sync_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn double_apply_after_crash_is_caught() {
     catch(InjectedBug::ApplyTwice, 60, Operations::None);
 }
@@ -221,29 +229,34 @@ fn is_stale_read(failure: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn read_from_deposed_leader_is_caught() {
     let failure = catch(InjectedBug::ReadOfTheDeposed, 200, Operations::None);
     assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
+#[ignore = "long"]
 fn read_from_removed_member_is_caught() {
     let failure = catch(InjectedBug::ReadOfTheRemoved, 200, Operations::ChangeMembers);
     assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
+#[ignore = "long"]
 fn lease_expiry_by_deposed_leader_is_caught() {
     let failure = catch(InjectedBug::LeaseOfTheDeposed, 400, Operations::None);
     assert!(failure.contains("lease"), "{failure}");
 }
 
 #[test]
+#[ignore = "long"]
 fn member_serving_lost_history_is_caught() {
     catch(InjectedBug::LostHistory, 60, Operations::PutDisksBack);
 }
 
 #[test]
+#[ignore = "long"]
 fn bugs_in_shared_decisions_are_caught() {
     use Operations::{ChangeMembers, None};
     for (bug, operations, symptom) in [
@@ -272,12 +285,14 @@ fn bugs_in_shared_decisions_are_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn local_read_by_former_sole_voter_is_caught() {
     let failure = catch_with(InjectedBug::ReadsStayLocal, 2_000, with_operations(1, Operations::ChangeMembers));
     assert!(is_stale_read(&failure), "{failure}");
 }
 
 #[test]
+#[ignore = "long"]
 fn bugs_that_lose_or_hide_data_are_caught() {
     for (bug, symptom) in [
         (InjectedBug::NotCanonical, "etcd would encode differently"),

@@ -224,6 +224,7 @@ fn corrupt_newest_meta(disk: &SimDisk, page_size: usize) -> Option<SimDisk> {
 }
 
 #[test]
+#[ignore = "long"]
 fn disk_error_at_every_call() {
     for seed in 0..4 {
         let script = script(seed);

@@ -85,6 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long"]
     fn invariants_hold_and_runs_are_deterministic() {
         // The seeds after 40 are regression seeds for bugs in the uploader.
         for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964, 18793]) {

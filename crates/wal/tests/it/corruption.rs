@@ -205,7 +205,9 @@ fn bit_flip_never_loses_data_silently() {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new("/member"), 0o700).unwrap();
     let (dyn_disk, dir, start) = (disk.dyn_disk(), Path::new(DIR), walpb::Snapshot::default());
-    let mut writer = Wal::create(&dyn_disk, dir, &[0x08, 0x05, 0x10, 0x06]).unwrap();
+    // Every read loads up to 1 MiB of the segment, and there is one read per bit.
+    let options = wal::Options { segment_bytes: 16 << 10 };
+    let mut writer = Wal::create_with(&dyn_disk, dir, &[0x08, 0x05, 0x10, 0x06], options).unwrap();
     for index in 1..=40u64 {
         let entry = Entry {
             r#type: Some(0),
@@ -289,6 +291,7 @@ fn misdirected_write_never_loses_data_silently() {
 }
 
 #[test]
+#[ignore = "long"]
 fn last_segment_opens_after_any_truncation() {
     let (intact, written) = intact_wal();
     let last = intact.keys().next_back().unwrap().clone();

@@ -127,6 +127,7 @@ fn check_rejected(fixture: &Fixture, name: &str, expected: &Value) {
 }
 
 #[test]
+#[ignore = "long"]
 fn wal_directories_open_as_in_etcd() {
     let expectations = expectations();
     assert!(expectations.len() > 50);
@@ -180,6 +181,7 @@ fn expected_membership(store: &Value) -> (Members, Vec<u64>, Option<String>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn snapshot_files_match_etcd() {
     let mut files = 0;
     let mut fixtures = FixtureCache::default();

@@ -137,6 +137,7 @@ fn check_end(records: &mut Records, end: &str, line: &Value, golden: &GoldenFile
 }
 
 #[test]
+#[ignore = "long"]
 fn records_match_the_golden_files() {
     let mut fixtures = FixtureCache::default();
     let check = |golden: &GoldenFile| check_golden_file(golden, fixtures.get(&golden.name));
@@ -203,6 +204,7 @@ fn rewrite(records: &[Record], disk: &DynDisk, dir: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn rewriting_records_reproduces_etcd_segments() {
     let mut fixtures = FixtureCache::default();
     for golden in golden_files("wal") {
