@@ -7,7 +7,15 @@ use crate::{read, root};
 
 /// The Markdown pages, relative to the repository root.
 fn pages() -> Vec<PathBuf> {
-    let dirs = ["", "docs", "monitoring"];
+    let dirs = [
+        "",
+        "docs",
+        "docs/getting-started",
+        "docs/operating",
+        "docs/reference",
+        "docs/internals",
+        "monitoring",
+    ];
     let files = dirs
         .iter()
         .flat_map(|dir| std::fs::read_dir(root().join(dir)).expect("a directory"));

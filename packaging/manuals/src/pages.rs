@@ -34,7 +34,16 @@ fn commands() -> Commands {
 
 fn pages() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let dirs = ["", "docs", "monitoring"].map(|dir| root.join(dir));
+    let dirs = [
+        "",
+        "docs",
+        "docs/getting-started",
+        "docs/operating",
+        "docs/reference",
+        "docs/internals",
+        "monitoring",
+    ]
+    .map(|dir| root.join(dir));
     let files = dirs
         .iter()
         .flat_map(|dir| std::fs::read_dir(dir).expect("the directory is readable"));
@@ -101,7 +110,8 @@ fn documented_flags_exist() {
     let commands = commands();
     let everywhere: BTreeSet<&str> = commands.values().flatten().copied().collect();
     let mut errors = Vec::new();
-    for (page, text) in pages() {
+    // The generated reference has help texts, which are prose, in code blocks.
+    for (page, text) in pages().into_iter().filter(|(page, _)| !page.ends_with("commands.md")) {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
             // A flag without a command may belong to any of ours. The testing page also has the flags of test tools.
