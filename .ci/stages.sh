@@ -1,315 +1,316 @@
-# The stages of .ci/run, in the order in which they run. Each stage builds or fetches its own inputs, so it can run alone.
+# The stages of .ci/run. Of the stages whose inputs have passed, each lane starts the earliest in this file.
 #
-#   stage NAME DESCRIPTION REQUIREMENTS TOOLS
+#   stage NAME TIER LANE DESCRIPTION INPUTS REQUIREMENTS TOOLS
 #
-# An unmet requirement (see `unmet` in .ci/run) skips the stage. Tools are checked or installed before the first stage.
+# TIER          the first tier that includes the stage: smoke, default or release
+# LANE          build: compiles what other stages wait for; idle: needs only CPU time; test: mostly waits;
+#               alone: judges timing, so nothing else may run
+# INPUTS        earlier stages whose files it uses
+# REQUIREMENTS  see `unmet` in .ci/run. `offline` gives the stage a network namespace with only loopback
+# TOOLS         checked or installed before the first stage
 # shellcheck shell=bash
-: "${shared:?}" "${cache:?}" # set by .ci/run, as is $work
+: "${shared:?}" "${cache:?}" "${work:?}" "${tier:?}" # set by .ci/run
+
+# docs/internals/releasing.md says when to change this.
+previous_release=3131f56d
 
 rust="cargo cc"
 go35=$cache/etcd-3.5/bin
 go36=$cache/etcd-3.6/bin
 go37=$cache/etcd-3.7/bin
-
-# Inputs of the stages
-
-# One build, so that no crate is compiled once per feature set. The monitoring stage needs target/debug/etcd to have failpoints.
-build_debug() { cargo build --locked --workspace --bin etcd --bin fuzz --bin sim --bin xtask --features etcd/failpoints; }
-
-# These tools generate load, so they are optimized. Without fuzz and xtask, they share nearly all crates with the release build.
-build_load_tools() { cargo build --release --locked --workspace --exclude fuzz --exclude xtask --bin bench --bin faults --bin production; }
-
-# Sets $bin to a directory that holds only the three binaries.
-build_release() {
-  cargo build --release --locked --bin etcd --bin etcdctl --bin etcdutl
-  bin=${work:?}/bin
-  mkdir "$bin"
-  cp target/release/{etcd,etcdctl,etcdutl} "$bin/"
-}
-
-build_deb() {
-  once build_release
-  QUORATE_PROFILE=release packaging/deb "$work"
-}
-
-job_etcd35() { tests/reference/debian "$cache/etcd-3.5"; }
-job_etcd36() { tests/reference/build "$cache/etcd-3.6" 3.6; }
-job_etcd37() { tests/reference/build "$cache/etcd-3.7"; }
-job_vet() { .ci/lint go; }
-
-# The build that tests/interop/run would otherwise start with.
-job_rust_client() {
-  cd tests/interop/rust && CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$cache/..}/interop cargo build --quiet
-}
-
-embedded() { # COMMAND ARGUMENT...
-  cargo "$1" --quiet --manifest-path examples/embedded/Cargo.toml --target-dir "$cache/embedded" "${@:2}"
-}
-
-job_cargo_deny() {
-  PATH=$PATH:$cache/deny/bin command -v cargo-deny && return
-  command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix "$cache/deny" --channel conda-forge cargo-deny && return
-  cargo install --locked --quiet --root "$cache/deny" cargo-deny
-}
-
-start_background_jobs() {
-  if will_run interop || will_run mixed || will_run clients || will_run migrate || will_run faults-mixed; then start_job etcd35; fi
-  if will_run mixed || will_run faults-mixed || will_run failover || will_run doctor; then start_job etcd37; fi
-  if will_run encodings; then start_job etcd35 && start_job etcd36; fi
-  if will_run clients; then start_job rust-client; fi
-  if will_run vet; then start_job vet; fi
-  if will_run deny; then start_job cargo-deny; fi
-}
+# The three binaries under test: the release build, or in the release tier the archive's static binaries.
+bin=$work/bin
+artifacts=$work/artifacts
+[[ $tier != release ]] || artifacts=$PWD/target/artifacts
+# The test tools: Rust's from the test build, and the commands of tests/go.
+tool=$work/tools
+export QUORATE_CLUSTER=$tool/cluster
 
 # `cargo test` with a name filter succeeds when nothing matches; this fails instead.
 filtered_tests() { # ARGUMENT...
-  local passed
-  cargo test --locked "$@" | tee "$work/tests.log"
-  passed=$(awk '/^test result: ok\. [0-9]+ passed/ { sum += $4 } END { print sum + 0 }' "$work/tests.log")
+  local log passed
+  log=$(mktemp -p "$work")
+  cargo test --locked "$@" | tee "$log"
+  passed=$(awk '/^test result: ok\. [0-9]+ passed/ { sum += $4 } END { print sum + 0 }' "$log")
   ((passed > 0)) || { echo "no test ran: check the filter in 'cargo test $*'"; return 1; }
 }
 
-# Stages
+# Puts a program from conda-forge on PATH, unless it is there.
+from_conda() { # NAME
+  PATH=$PATH:$cache/$1/bin
+  command -v "$1" || micromamba create --quiet --yes --prefix "$cache/$1" --channel conda-forge "$1"
+}
 
-stage format "rustfmt" "" "cargo"
+# Lints
+
+stage format smoke test "rustfmt" "" "" "cargo"
 stage_format() { cargo fmt --all --check; }
 
-stage lint "shellcheck, ruff and mypy" "" "python3 shellcheck"
+stage lint smoke test "shellcheck, ruff and mypy" "" "" "python3 shellcheck"
 stage_lint() { PATH=$cache/lint/bin:$PATH .ci/lint scripts; }
 
-stage clippy "clippy, with warnings as errors" "" "$rust"
+stage workflow default test "actionlint" "" "conda" "shellcheck"
+stage_workflow() {
+  from_conda actionlint
+  actionlint .github/workflows/*.yml
+}
+
+stage deny default test "licences, bans and sources of dependencies" "" "" "$rust"
+stage_deny() {
+  from_conda cargo-deny || cargo install --locked --quiet --root "$cache/cargo-deny" cargo-deny
+  cargo fetch --locked
+  cargo deny --offline check --hide-inclusion-graph licenses bans sources
+}
+
+# First in its lane, because it holds Cargo's lock on target/debug, which the test build needs later.
+stage clippy smoke idle "clippy, with warnings as errors" "" "" "$rust protoc"
 stage_clippy() { cargo clippy --workspace --all-targets --locked -- -D warnings; }
 
-stage test "cargo test, as in the README" "" "$rust openssl"
-stage_test() { cargo test --locked; }
+# Builds
 
-stage shared-tests "Rust tests that read the shared directory" "shared" "$rust"
+stage go-tools default build "the commands of tests/go" "" "" "go"
+stage_go_tools() { go -C tests/go build -o "$tool/" ./cmd/...; }
+
+stage etcd35 default test "Debian's etcd 3.5" "" "debian" ""
+stage_etcd35() { tests/reference/debian "$cache/etcd-3.5"; }
+
+stage binaries default build "etcd, etcdctl and etcdutl; in a release, all artifacts" "" "" \
+  "$rust python3 dpkg-shlibdeps update-ca-certificates"
+stage_binaries() {
+  mkdir "$bin"
+  cargo fetch --locked
+  if [[ $tier == release ]]; then
+    packaging/release "$artifacts"
+    tar --extract --file "$artifacts"/*.tar.gz --directory "$bin" --strip-components 1 --wildcards '*/etcd' '*/etcd?tl'
+  else
+    cargo build --release --locked --package=etcd --package=etcdctl --package=etcdutl --package=manuals
+    cp target/release/{etcd,etcdctl,etcdutl} "$bin/"
+  fi
+}
+
+stage etcd37 default build "etcd 3.7" "" "" "go"
+stage_etcd37() { tests/reference/build "$cache/etcd-3.7"; }
+
+stage test-build smoke build "the build of cargo test" "" "" "$rust"
+stage_test_build() { cargo test --locked --no-run; }
+
+# Selecting a test gives these builds the features of the test build, so that they reuse its crates.
+stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "test-build" "" "$rust protoc"
+stage_tools() {
+  mkdir -p "$tool"
+  cargo build --locked --workspace --exclude={xtask,embedded,interop} --test=house --bin={etcd,sim,fuzz,faults,production}
+  cp target/debug/{sim,fuzz,faults,production} "$tool/"
+  cp target/debug/etcd "$tool/etcd-failpoints"
+  cargo build --locked --workspace --exclude=xtask --test=house --bin={embedded,interop}
+  cp target/debug/embedded "$tool/"
+  cp target/debug/interop "$tool/rust-client"
+}
+
+stage etcd36 default idle "etcd 3.6" "" "" "go"
+stage_etcd36() { tests/reference/build "$cache/etcd-3.6" 3.6; }
+
+# Rust tests
+
+stage test smoke test "cargo test, as in the README" "test-build" "" "$rust openssl"
+stage_test() { cargo test --locked --no-fail-fast; }
+
+stage long-tests default test "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
+stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_; }
+
+stage faults default test "fault injection, also in the production profile" "binaries tools" "root mount netns tun" "ip"
+stage_faults() {
+  # The full set is --faults all --rounds 100.
+  "$tool/faults" --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
+  "$tool/faults" --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
+}
+
+stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
+stage_monitoring() { tests/monitoring/run "$tool/etcd-failpoints"; }
+
+stage shared-tests default idle "Rust tests that read the shared directory" "tools" "shared" "$rust"
 stage_shared_tests() {
-  QUORATE_SHARED=$shared filtered_tests -- --ignored needs_shared_
+  QUORATE_SHARED=$shared filtered_tests --test scripts -- --ignored needs_shared_
   # With the variable set, these open every recorded data directory, not only the selection in tests/data.
   QUORATE_SHARED=$shared filtered_tests --test it -- data_dirs:: sets::
 }
 
-stage mount-tests "Rust tests that mount file systems" "root mount netns" "$rust ip"
+stage mount-tests default test "Rust tests that mount file systems" "tools" "root mount netns offline" "$rust ip"
 stage_mount_tests() { filtered_tests --test process -- --ignored needs_mount_; }
 
-stage loop-tests "Rust tests on a disk image that fails syncs" "root mount loop" "$rust mkfs.ext4"
+stage loop-tests default test "Rust tests on a disk image that fails syncs" "tools" "root mount loop offline" "$rust mkfs.ext4"
 stage_loop_tests() { filtered_tests --test process -- --ignored needs_loop_; }
 
-stage kills "200 kills of a member" "" "$rust"
+stage kills default test "200 kills of a member" "tools" "offline" "$rust"
 stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
 
-stage debug-build "debug build of the member and the tools" "" "$rust"
-stage_debug_build() { once build_debug; }
+stage embed default test "the embedding example" "tools" "offline" ""
+stage_embed() { "$tool/embedded"; }
 
-stage codegen "generated code matches proto/" "" "$rust"
-stage_codegen() {
-  once build_debug
-  target/debug/xtask codegen --check
-}
-
-stage sim "simulated clusters and backups" "" "$rust"
+stage sim default idle "simulated clusters and backups" "tools" "" ""
 stage_sim() {
-  once build_debug
-  timeout 300 target/debug/sim --seeds 330 --from 100000
-  timeout 300 target/debug/sim --backups --seeds 300 --from 100000
+  "$tool/sim" --seeds 330 --from 100000
+  "$tool/sim" --backups --seeds 300 --from 100000
 }
 
-stage fuzz "fuzzing of every parser" "" "$rust"
-stage_fuzz() {
-  once build_debug
-  # A fixed number of inputs, so that every machine checks the same ones.
-  target/debug/fuzz all --seed 1 --iterations 300
-}
+# A fixed number of inputs, so that every machine checks the same ones.
+stage fuzz default build "fuzzing of parsers" "tools" "" ""
+stage_fuzz() { "$tool/fuzz" all --seed 1 --iterations 300; }
 
-stage monitoring "alerts and dashboard on a real Prometheus" "root netns" "$rust python3 prometheus ip openssl"
-stage_monitoring() {
-  once build_debug
-  tests/monitoring/run target/debug/etcd
-}
+# With its own target directory, it keeps no test waiting for Cargo's lock.
+stage codegen default idle "generated code matches proto/" "" "" "$rust"
+stage_codegen() { cargo run --locked --quiet --package xtask --target-dir "$cache/xtask" -- codegen --check; }
 
-stage release-build "release build of etcd, etcdctl and etcdutl" "" "$rust"
-stage_release_build() { once build_release; }
+stage vet default idle "go vet" "go-tools" "" "go"
+stage_vet() { .ci/lint go; }
 
-stage backup "backups to mocks of object stores and credential services" "" "$rust python3 openssl"
-stage_backup() {
-  once build_release
-  timeout 600 tests/backup/mocks target/release
-}
+# Real clusters
 
-stage deb "build the Debian package" "debian" "$rust python3 dpkg-shlibdeps"
-stage_deb() { once build_deb; }
-
-stage deb-install "install the package over Debian's etcd" "debian root mount netns" \
-  "$rust python3 dpkg-shlibdeps groff ip curl systemd-analyze"
-stage_deb_install() {
-  once build_deb
-  tests/packaging/run "$work"/etcd-server_*.deb
-}
-
-stage notices "SBOM and third-party notices" "" "$rust python3"
-stage_notices() {
-  once build_release
-  once cargo fetch --locked
-  tests/packaging/parts target/release
-}
-
-stage image "the container image" "root mount netns" "$rust python3 ip jq openssl update-ca-certificates"
-stage_image() {
-  once build_release
-  once cargo fetch --locked
-  timeout 300 tests/packaging/image target/release
-}
-
-stage golden "golden files of etcd 3.7.4" "shared" "$rust python3 openssl"
-stage_golden() {
-  once build_release
-  tests/golden/etcdctl "$bin" "$shared/golden"
-  tests/golden/gateway "$bin" "$shared/golden"
-}
-
-stage deny "licences, bans and sources of dependencies" "" "$rust"
-stage_deny() {
-  await_job cargo-deny
-  once cargo fetch --locked
-  PATH=$PATH:$cache/deny/bin cargo deny --offline check licenses bans sources
-}
-
-stage interop "etcd 3.5's tools against our files and server" "debian" "$rust python3 jq"
-stage_interop() {
-  once build_release
-  await_job etcd35
-  tests/interop/files "$bin" "$go35"
-  tests/interop/shell/run "$bin" "$go35"
-  tests/interop/etcdctl "$bin" "$go35"
-}
-
-stage mixed "mixed clusters with etcd 3.5 and 3.7" "debian" "$rust go python3 openssl"
-stage_mixed() {
-  once build_release
-  await_job etcd35
-  await_job etcd37
-  # Both versions at once, because these tests mostly wait for elections and restarts.
-  start_job mixed37 0
-  mixed_tests "$go35"
-  await_job mixed37
-}
-job_mixed37() { mixed_tests "$go37"; }
 mixed_tests() { # GO_BIN
-  "$1/etcd" --version | sed -n 1p
   tests/interop/hashes "$bin" "$1"
   tests/interop/mixed "$bin" "$1"
   tests/interop/certificates "$bin" "$1"
 }
 
-stage encodings "non-canonical requests beside etcd 3.5 and 3.6" "debian" "$rust go"
+stage mixed35 default test "mixed clusters with etcd 3.5" "binaries go-tools etcd35" "offline" "python3 openssl"
+stage_mixed35() { mixed_tests "$go35"; }
+
+stage mixed37 default test "mixed clusters with etcd 3.7" "binaries go-tools etcd37" "offline" "python3 openssl"
+stage_mixed37() { mixed_tests "$go37"; }
+
+stage golden default test "golden files of etcd 3.7.4" "binaries" "offline" "python3 openssl"
+stage_golden() {
+  tests/golden/etcdctl "$bin"
+  tests/golden/gateway "$bin"
+}
+
+stage backup default test "backups to mocks of object stores and credential services" "binaries go-tools" "offline" "python3 openssl"
+stage_backup() { timeout 600 tests/backup/mocks "$bin"; }
+
+stage packages default test "the archive, the image, the Debian package and their checksums" "binaries" "debian root" "$rust python3"
+stage_packages() {
+  if [[ $tier == release ]]; then
+    tests/packaging/release "$artifacts"
+  else
+    BINARIES=target/release packaging/release "$artifacts"
+    tests/packaging/release --dynamic "$artifacts"
+  fi
+}
+
+stage deb-install default test "install the package over Debian's etcd" "packages" "root mount netns" "groff ip curl systemd-analyze"
+stage_deb_install() { tests/packaging/run "$artifacts"/etcd-server_*.deb; }
+
+stage notices default test "SBOM, third-party notices and features" "binaries" "" "$rust python3"
+stage_notices() { tests/packaging/parts "$bin"; }
+
+stage image default test "the container image" "binaries" "root mount netns" "$rust python3 ip jq openssl"
+stage_image() { timeout 300 tests/packaging/image "$bin"; }
+
+stage interop default test "etcd 3.5's tools against our files and server" "binaries go-tools etcd35" "offline" "python3 jq"
+stage_interop() {
+  tests/interop/files "$bin" "$go35"
+  tests/interop/shell/run "$bin" "$go35"
+  tests/interop/etcdctl "$bin" "$go35"
+}
+
+stage encodings default test "non-canonical requests in mixed clusters" "binaries go-tools etcd35 etcd36" "offline" ""
 stage_encodings() {
   local reference
-  once build_release
-  await_job etcd35
-  await_job etcd36
-  go -C tests/failover build -o "$work/failover"
   for reference in "$go35" "$go36"; do
-    timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$reference/etcd" -rtt 0 -rounds 3 encodings
+    timeout 200 "$tool/failover" -members "$bin/etcd,$bin/etcd,$reference/etcd" -rtt 0 -rounds 3 encodings
   done
 }
 
-stage handbook "the README, the handbooks and the Kubernetes manifest" "root mount netns" "$rust python3 ip jq openssl curl"
-stage_handbook() {
-  once build_release
-  once build_load_tools
+stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries" "root mount netns" \
+  "python3 ip jq openssl curl"
+stage_manual() {
   timeout 120 tests/handbook/readme "$bin"
-  timeout 600 tests/handbook/play target/release target/release/faults
-  timeout 300 tests/handbook/operate target/release
+  timeout 300 tests/handbook/operate "$bin"
   timeout 300 tests/packaging/kubernetes "$bin"
 }
 
-stage migrate "migration from etcd 3.5 and back" "debian root mount netns" "$rust python3 ip jq openssl"
-stage_migrate() {
-  once build_release
-  once build_load_tools
-  await_job etcd35
-  timeout 600 tests/handbook/migrate "$bin" "$go35" target/release/faults
-}
+stage console default test "the web console in Chromium" "binaries go-tools" "" "node npm chromium"
+stage_console() { timeout 300 tests/console/run "$bin"; }
 
-stage clients "Go, Python, Node and Rust clients, and h2spec" "debian" "$rust go python3 node npm protoc"
-stage_clients() {
-  once build_release
-  await_job etcd35
-  await_job rust-client
-  tests/interop/run "$bin" "$go35"
-}
+stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
+stage_handbook() { timeout 600 tests/handbook/play "$bin" "$tool/faults"; }
 
-stage embed "the embedding example, from outside the workspace" "" "$rust protoc"
-stage_embed() {
-  cargo fmt --manifest-path examples/embedded/Cargo.toml --check
-  embedded clippy -- -D warnings
-  embedded run
-}
+stage migrate default test "migration from etcd 3.5 and back" "binaries tools etcd35" "root mount netns" "python3 ip jq openssl"
+stage_migrate() { timeout 600 tests/handbook/migrate "$bin" "$go35" "$tool/faults"; }
 
-stage faults "fault injection, also in the production profile" "root mount netns tun" "$rust ip"
-stage_faults() {
-  once build_release
-  once build_load_tools
-  # The full set is --faults all --rounds 100.
-  target/release/faults --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
-  target/release/faults --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
-}
+stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
+stage_clients() { tests/interop/run "$bin" "$go35" "$tool/rust-client"; }
 
-stage faults-mixed "fault injection in mixed clusters with etcd 3.5 and 3.7" "debian root mount netns tun" "$rust go ip"
+stage faults-mixed default test "fault injection in mixed clusters" "binaries tools etcd35 etcd37" "root mount netns tun" "ip"
 stage_faults_mixed() {
   local reference
-  once build_release
-  once build_load_tools
-  await_job etcd35
-  await_job etcd37
   for reference in "$go35" "$go37"; do
-    "$reference/etcd" --version | sed -n 1p
     # In three rounds, each member leads once.
-    target/release/faults --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
+    "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
   done
 }
 
-stage failover "failover with etcd's Go client, also in a mixed cluster" "" "$rust go openssl"
-stage_failover() {
-  once build_release
-  await_job etcd37
-  go -C tests/failover build -o "$work/failover"
-  local ours=$bin/etcd,$bin/etcd,$bin/etcd
-  timeout 200 "$work/failover" -members "$ours" -tls -faults kill,freeze -rounds 2 -strict gap
-  timeout 200 "$work/failover" -members "$ours" -rounds 12 stable
-  timeout 200 "$work/failover" -members "$ours" fence
-  timeout 200 "$work/failover" -members "$go37/etcd,$go37/etcd,$go37/etcd" fence
-  timeout 200 "$work/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
-}
-
-stage doctor "etcdctl doctor on clusters with injected faults" "root ptrace cgroup" "$rust go openssl strace faketime"
-stage_doctor() {
-  once build_release
-  await_job etcd37
-  go -C tests/doctor build -o "$work/doctor"
-  # A busy machine can add a real fault of its own, so each fault gets up to three clusters.
-  timeout 400 "$work/doctor" -ours "$bin" -go "$go37" -any -runs 3 -parallel 8
-  timeout 200 "$work/doctor" -ours "$bin" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
-}
-
-stage console "the web console in Chromium" "" "$rust node npm chromium"
-stage_console() {
-  once build_release
-  timeout 300 tests/console/run "$bin"
-}
-
-stage bench "the benchmarks' scenarios, briefly" "" "$rust go openssl"
+stage bench default test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
 stage_bench() {
-  once build_release
-  once build_load_tools
   # Both sides are ours: this checks results and leases, and compares no time.
-  target/release/bench --go "$bin" --ours "$bin" --tls --rounds 1 --seconds 12 production
-  go -C bench/goclient build -o "$work/goclient"
-  timeout 200 "$work/goclient" -go "$bin" -ours "$bin" -production target/release/production -rounds 1 \
-    kubernetes,production,rate=100,seconds=4 small,seconds=1 restart,megabytes=10 etcdctl,tls,calls=2
+  timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
+    kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 restart,megabytes=10 etcdctl,tls,calls=2 \
+    growth,scale=0.1,seconds=1,settle=1,events=2000
 }
 
-# Last, because its background job compiles the Kubernetes client libraries.
-stage vet "go vet" "" "go"
-stage_vet() { await_job vet; }
+stage failover default alone "failover with etcd's Go client, also in a mixed cluster" "binaries go-tools etcd37" "" ""
+stage_failover() {
+  local ours=$bin/etcd,$bin/etcd,$bin/etcd
+  timeout 200 "$tool/failover" -members "$ours" -tls -faults kill,freeze -rounds 2 -strict gap
+  timeout 200 "$tool/failover" -members "$ours" -rounds 12 stable
+  timeout 200 "$tool/failover" -members "$ours" fence
+  timeout 200 "$tool/failover" -members "$go37/etcd,$go37/etcd,$go37/etcd" fence
+  timeout 200 "$tool/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
+}
+
+stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries go-tools etcd37" "root ptrace cgroup" \
+  "strace faketime"
+stage_doctor() {
+  local ours=$bin
+  # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
+  [[ $tier != release ]] || ours=$PWD/target/dist
+  # A busy machine can add a real fault of its own, so each fault gets up to three clusters.
+  timeout 400 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -parallel 8
+  timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
+}
+
+# Only before a release
+
+stage api release build "no released public item has disappeared; quorate builds alone" "" "" "$rust python3"
+stage_api() {
+  export CARGO_TARGET_DIR=$cache/api
+  tests/api/check
+  cargo check --locked --package quorate
+}
+
+stage previous release build "the previous release" "" "history" "$rust git"
+stage_previous() {
+  local source=$cache/$previous_release
+  [[ -d $source ]] || git archive --prefix="$previous_release/" "$previous_release" | tar --extract --directory "$cache"
+  (cd "$source" && CARGO_TARGET_DIR=target cargo build --release --locked --package={etcd,etcdctl,etcdutl})
+}
+
+stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
+stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/$previous_release/target/release"; }
+
+stage fresh-seeds release idle "simulation and fuzzing with new seeds" "tools" "" ""
+stage_fresh_seeds() {
+  local seed=$SRANDOM
+  echo "first seed: $seed"
+  "$tool/sim" --seeds 2000 --from "$seed"
+  "$tool/sim" --backups --seeds 1000 --from "$seed"
+  "$tool/fuzz" all --seed "$seed" --iterations 1000
+}
+
+stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries" "" "go openssl"
+stage_kubernetes() {
+  go -C tests/kubernetes vet ./...
+  tests/kubernetes/run "$bin" "$cache/kubernetes"
+}
+
+stage pod release test "the image as kubeadm's pod, in containerd" "packages etcd37" "root mount netns" "ip openssl curl containerd runc"
+stage_pod() { timeout 600 tests/packaging/pod "$artifacts" "$go37"; }
