@@ -27,13 +27,14 @@ pub enum ApplyCommand {
     Duty,
 }
 
-/// Splits an effect of the replicator into what the caller carries out first, and what it then queues for the applier.
+/// Splits an effect of the replicator into an effect that the caller runs first, and a command that it then queues for
+/// the applier. Reads whose index is already applied bypass the applier.
 pub fn route(effect: Effect, progress: &Progress) -> (Option<Effect>, Option<ApplyCommand>) {
     match effect {
         Effect::Apply(entries) => (None, Some(ApplyCommand::Entries(entries))),
         Effect::InstallSnapshot(snapshot) => (None, Some(ApplyCommand::Install(snapshot))),
         Effect::ReadAt(index, reads) if index > progress.applied() => (None, Some(ApplyCommand::Reads(index, reads))),
-        // Only the leader expires leases, so it must start and stop at once.
+        // Only the leader expires leases. `Duty` starts or stops that now, without waiting for the next interval.
         Effect::BecameLeader(_) | Effect::LeaderChanged(..) => (Some(effect), Some(ApplyCommand::Duty)),
         effect => (Some(effect), None),
     }

@@ -271,7 +271,7 @@ impl<'a> Reader<'a> {
         Ok(kvs)
     }
 
-    /// Fetches the stored pair of a put revision from the index.
+    /// Reads the pair stored at a put revision, from the writer's current batch or else from the backend.
     pub fn value(&self, revision: Revision) -> Result<Value<'a>, MvccError> {
         let key = RevisionKey::put(revision);
         match self.uncommitted_value(key) {

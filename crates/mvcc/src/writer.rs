@@ -138,7 +138,8 @@ impl Writer {
         checked?;
         let mut result = self.execute(request, path.succeeded, &mut path.nested(), leases)?;
         result.header = Some(header(self.read_revision()));
-        // Those previous pairs count twice: they are also read in the check before the first change.
+        // For the metrics, a put's lookup of the previous pair counts twice: it is also read in the check before the
+        // first change.
         self.counter.compared += self.counter.prev_lookups;
         self.end_txn();
         Ok(result)

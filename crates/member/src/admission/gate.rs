@@ -19,7 +19,7 @@ pub struct WriteGate {
     pub max_request_bytes: usize,
     pub request_timeout: Duration,
     pub election_timeout: Duration,
-    /// Committed entries that may wait for the applier before writes are shed.
+    /// The limit on committed entries that wait for the applier. See [`WriteGate::check_backlog`] for its effect.
     pub max_unapplied: u64,
     /// With the feature gate `PriorityRequest`: the higher limit for lease revocations.
     pub max_unapplied_revocations: Option<u64>,
@@ -47,8 +47,8 @@ pub fn check_space(member: &Handles, cost: u64) -> Space {
 }
 
 impl WriteGate {
-    /// Sheds load. etcd always rejects writes at this backlog. Quorate delays them instead, unless the disk cannot keep
-    /// up or the operator has enabled `PriorityRequest`.
+    /// Rejects a write if the unapplied entries exceed the limit, and either the disk cannot keep up or the operator
+    /// has enabled `PriorityRequest`. Otherwise admission delays the write. etcd always rejects writes above the limit.
     ///
     /// # Errors
     /// `etcdserver: too many requests`
@@ -135,7 +135,7 @@ impl PendingWrite {
         let progress = &member.progress;
         progress.leader_seen_at().is_some_and(|at| self.started < at && at + self.election_timeout <= now)
             && progress.leader() != 0
-            // Otherwise the replicator retries it.
+            // The replicator retries a tracked write under the new leader, so only an untracked one can be lost.
             && progress.has_untracked_write_since(self.started)
             // A queued write has not gone to any leader.
             && progress.queued_write_bytes() == 0

@@ -200,8 +200,9 @@ impl Applier {
         self.follow_cluster_version()
     }
 
-    /// Returns whether the next entry may join this one's batch. Any other entry changes state outside the store, which
-    /// must not get ahead of the keys.
+    /// Applies an entry above the consistent index. Returns whether the next entry may join its batch, which holds for
+    /// Put, DeleteRange, Txn and empty entries. Other entries change state outside the store, which readers must not
+    /// see before the preceding key changes.
     fn apply_new(&mut self, now: Duration, entry: &Committed, outcome: &mut ApplyOutcome) -> Result<bool, ApplyError> {
         match entry.kind {
             // A new leader's empty entry, or a membership change that the leader dropped.

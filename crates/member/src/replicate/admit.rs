@@ -100,7 +100,8 @@ impl Replicator {
         }
     }
 
-    /// Whether a follower has to apply entries before it accepts more. The leader sends ignored entries again.
+    /// Whether this member has to apply entries before it accepts more. It then rejects writes that are exempt from
+    /// admission, and ignores MsgApp, which the leader sends again.
     pub(super) fn is_backlog_full(&self) -> bool {
         self.backlog.bytes() >= self.write_budget && self.commit > self.applied
     }
@@ -127,7 +128,8 @@ impl Replicator {
 
     fn admit(&mut self, write: Submission) -> Proposal {
         self.longest_wait = self.longest_wait.max(Some(self.now.saturating_sub(write.submitted)));
-        // An exempt write is queued only during a leadership transfer, and its apply would not release it.
+        // An exempt write gets here only after it was queued during a leadership transfer. It stays out of the window,
+        // because applying it would not release its share.
         if !write.is_exempt() {
             self.backlog.window.admit(write.id(), write.cost(), self.now);
         }

@@ -1,9 +1,9 @@
 //! Batches linearizable reads into read index requests.
 //!
 //! A request serves only the reads that arrived before it was sent. Reads that arrive while requests are in flight
-//! share the next one, which is sent after a fraction of the round trip. Between nearby members batching is cheaper, so
-//! it is sent after the response. If a request gets no response, because its message was lost or its leader failed, a
-//! later response covers it, or it is retried under a new ID.
+//! share the next one. Between distant members, that request is sent after a fraction of the round trip; between nearby
+//! members, only after the response, because larger batches are cheaper. If a request gets no response, because its
+//! message was lost or its leader failed, a later response covers it, or it is retried under a new ID.
 //!
 //! A member can be wrong about being the leader, or about being a member. No such case returns stale data:
 //!
@@ -43,7 +43,7 @@ struct ReadIndexRequest {
     sent_at: Duration,
 }
 
-/// Reads that have their read index, and wait for it to be committed here.
+/// Reads that have their read index, and wait until the entries up to it are passed to the applier.
 #[derive(Debug)]
 struct IndexedReads {
     index: u64,
@@ -102,7 +102,7 @@ impl Reads {
         self.due_at().is_some_and(|at| at <= now)
     }
 
-    /// The delay until a request is due, the first time that it is known.
+    /// The delay until the next request is due, for the caller to set a timer. Each due time is returned only once.
     pub fn timer(&mut self, now: Duration) -> Option<Duration> {
         self.timer = self.due_at().filter(|at| *at != self.timer)?;
         self.timer.checked_sub(now)
@@ -143,8 +143,8 @@ impl Reads {
         confirmed
     }
 
-    /// Takes the reads whose read index the applier has received, in the history of the leader that returned it.
-    /// `index` and `term` are those of the last entry passed to the applier.
+    /// Takes the reads whose read index the applier has received. `index` and `term` are those of the last entry passed
+    /// to the applier. The term check ensures that those entries are the responding leader's.
     pub fn take_ready(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
         let is_reached = move |reads: &mut IndexedReads| reads.index <= index && reads.term <= term;
         std::iter::from_fn(move || self.indexed.pop_front_if(is_reached).map(|reads| (reads.index, reads.contexts)))

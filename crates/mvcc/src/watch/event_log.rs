@@ -66,7 +66,7 @@ impl EventLog {
         }
     }
 
-    /// Evicts routed transactions while the size exceeds its limit, which a single transaction can. Also evicts
+    /// Evicts routed transactions, even the newest one, while the size exceeds `MAX_ROUTED_BYTES`. Also evicts
     /// compacted ones: no watcher may read them, and they fragment the memory that the compaction frees. Returns them,
     /// so that the caller can drop them outside the lock.
     pub fn release(&mut self, routed: i64, compacted: i64) -> Vec<Arc<LoggedTxn>> {

@@ -137,7 +137,8 @@ pub struct WatchHub {
     pub(super) state: Mutex<State>,
     pub(super) chunk_cache: ChunkCache,
     compacted: AtomicI64,
-    /// The transactions routed last matched more than `DELIVERIES_PER_LOCK` watchers.
+    /// The last batch of routed transactions had more than `DELIVERIES_PER_LOCK` deliveries. A watcher counts once per
+    /// matching transaction, so a burst of writes to a few watchers also sets this.
     has_high_fanout: AtomicBool,
     pub(super) counters: Counters,
     pub(super) fragment_bytes: usize,
@@ -203,7 +204,7 @@ impl WatchHub {
         }
     }
 
-    /// Whether recent writes matched so many watchers that the applier should leave [`WatchHub::dispatch`] to another
+    /// Whether recent writes caused so many deliveries that the applier should leave [`WatchHub::dispatch`] to another
     /// thread.
     pub fn has_high_fanout(&self) -> bool {
         self.has_high_fanout.load(Ordering::Relaxed)

@@ -78,7 +78,8 @@ impl<S: Storage> Raft<S> {
         if self.is_only_voter() {
             self.respond_to_read(request, self.log.committed);
         } else if !self.committed_in_term() {
-            // Until then, the commit index may lag writes that an earlier leader has acknowledged.
+            // Until this leader commits an entry of its term, its commit index may lag writes that an earlier leader
+            // has acknowledged.
             self.pending_reads.push(request);
         } else {
             self.begin_read(request);

@@ -28,11 +28,13 @@ use crate::queues::{Client, Pool};
 
 /// The bytes of a chunked response that are encoded up front: about a client's initial flow control window.
 const FIRST_CHUNK_BYTES: usize = 64 << 10;
-/// A response up to this size is encoded in full, unless unread responses fill half of the response budget.
+/// A response up to this size is encoded in full, unless unread responses fill half of the response budget. A client
+/// that does not support chunked responses always gets a full encoding.
 const MAX_UNCHUNKED_BYTES: usize = 8 << 20;
 /// The rest of a chunked response is encoded in chunks of this size, as the client reads.
 const CHUNK_BYTES: usize = 1 << 20;
-/// A read that visits more keys runs on the export threads. Kubernetes' largest page has 10,000.
+/// A read that visits more keys than this runs on the export threads. Kubernetes' largest page has 10,000 keys, and one
+/// more is visited to set `more`.
 pub(super) const EXPORT_KEYS: u64 = 10_001;
 
 /// Handles Range. A short read that needs neither a read index nor a permission check completes without a future.

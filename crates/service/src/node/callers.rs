@@ -54,8 +54,9 @@ impl Node {
             && caller.token().is_some()
     }
 
-    /// Precedes the check of a JWT that is to change the cluster, because a lagging member may not know that it is
-    /// outdated. Writes of keys need none: apply compares their token's revision.
+    /// Waits for a read index if the caller has a JWT, because a lagging member may not know that the token is
+    /// outdated. Call it before authorizing a change to the cluster. Key-value writes do not need it: the applier
+    /// checks the token's auth revision.
     pub(crate) async fn catch_up_for_jwt(&self, caller: &Caller) -> Result<(), Status> {
         if self.has_jwt(caller) {
             Box::pin(self.read_index()).await?;

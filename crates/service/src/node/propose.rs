@@ -103,7 +103,8 @@ impl Node {
         self.await_applied(id, RaftCommand::Submit(write)).await
     }
 
-    /// Proposes an entry that skips admission, and waits for its result.
+    /// Proposes an entry that skips admission, and waits for its result. It sends `RaftCommand::Propose`; the `propose`
+    /// methods send `RaftCommand::Submit`, which goes through admission.
     pub(crate) async fn submit(&self, id: u64, kind: EntryKind, data: Bytes) -> Result<Response, Status> {
         let proposal = Proposal {
             id: ProposalId(id),

@@ -44,7 +44,8 @@ impl Node {
         self.await_read(RaftCommand::Read).await
     }
 
-    /// As [`Node::read_index`], but the leader waits only for entries that grant or revoke these leases.
+    /// As [`Node::read_index`], but a leader skips the wait for the apply if it has applied an entry of its own term,
+    /// and no unapplied entry grants or revokes one of these leases.
     pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
         self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases))).await
     }

@@ -15,7 +15,8 @@ use super::sync::{Condvar, Mutex};
 pub(crate) trait Machine: Send + 'static {
     type Command: Send;
 
-    /// Takes all of `commands`, in order. It may run on a caller's thread, so it must not wait for another thread.
+    /// Runs and removes all of `commands`, in order. If it can block, as on a WAL sync or a database commit, callers
+    /// must leave those commands to the state machine's own thread.
     fn take(&mut self, commands: &mut Vec<Self::Command>);
 }
 

@@ -1,4 +1,5 @@
-//! The apply thread: runs `member::driver::ApplyStage` and its effects, which respond to callers and notify watchers.
+//! Drives the applier: runs `member::driver::ApplyStage` and its effects, which respond to callers and notify watchers.
+//! It runs on the `apply` thread, or for a few short entries inline on the WAL or peer thread that committed them.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -71,7 +72,7 @@ pub(super) struct Outputs {
     pub watch: Sender<()>,
     pub ready: watch::Sender<bool>,
     pub wakeups: Wakeups,
-    /// A caller of the current batch has its response. Only the first one's wakeup is timed.
+    /// Whether a result of the current batch was already passed to a caller. Only the first wakeup of a batch is timed.
     pub has_responded: bool,
     /// Disconnects when the applier has stopped.
     pub _running: Sender<()>,
@@ -107,7 +108,7 @@ impl ApplyMachine {
             outcome: &mut self.outcome,
         };
         stage.run(command, &|| node.now(), &mut |effect| self.outputs.run_effect(effect))?;
-        // Any command that is already queued there also commits.
+        // If the commit thread's queue is not empty, `Full` is redundant: the queued command also commits.
         if node.backend().should_commit() && self.outputs.commit.is_empty() {
             let _ = self.outputs.commit.send(CommitCommand::Full);
         }
@@ -134,8 +135,8 @@ impl ApplyMachine {
 }
 
 impl Outputs {
-    /// Blocks while too much applied data is uncommitted. Committed Raft entries then queue up for the applier, and new
-    /// writes are shed.
+    /// Blocks while too much applied data is not yet written to the database file. Committed Raft entries then queue up
+    /// for the applier, and new writes are rejected once that backlog exceeds its limit.
     fn wait_for_committer(&self) {
         while self.node.is_database_behind() {
             let (done, committed) = oneshot::channel();
@@ -152,7 +153,7 @@ impl Outputs {
             ApplyEffect::SnapshotOpened => log::info("applySnapshot: opened snapshot backend", &[]),
             ApplyEffect::Restored => self.update_all_peers(),
             ApplyEffect::MemberChanged(id) => self.update_peer(id),
-            // `Notify` follows, and steps the replicator after the callers are woken.
+            // Only queued here. The `Notify` effect that follows steps the replicator, after the callers and watchers.
             ApplyEffect::Replicate(input @ Input::Applied(..)) => node.raft().enqueue(RaftCommand::Input(input)),
             ApplyEffect::Replicate(input) => {
                 if let (Input::Propose(proposals), Some(audit)) = (&input, node.audit()) {
@@ -174,7 +175,7 @@ impl Outputs {
                 self.wakeups.flush();
                 let hub = node.store().watch_hub();
                 if hub.has_high_fanout() {
-                    // If it is full, a wakeup is pending.
+                    // If the channel is full, the `watch` thread already has a wakeup pending.
                     let _ = self.watch.try_send(());
                 } else {
                     hub.dispatch();

@@ -1,8 +1,8 @@
 //! The WAL thread (`log`): merges all queued appends into one write and one sync (group commit), and reports the sync
 //! to the replicator.
 //!
-//! Without other load, it also applies a short write and wakes its caller. A failed write or sync exits the process,
-//! and is never retried.
+//! If no further WAL command waits and the applier is idle, it also applies the few short entries that a sync commits.
+//! A failed write or sync exits the process, and is never retried.
 
 use std::path::PathBuf;
 use std::sync::Arc;

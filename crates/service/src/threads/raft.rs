@@ -1,8 +1,8 @@
 //! Drives the replicator. A caller that finds it idle steps it in place. Otherwise the `raft` thread does, which also
 //! sends the ticks.
 //!
-//! A step is short and never blocks. WAL writes and applies are queued for other threads, in order, before the next
-//! step.
+//! A step is short and never blocks. The effects of a batch of commands run in order, before the next batch. WAL writes
+//! and applies are only queued here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,8 @@ pub(crate) struct RaftMachine {
 impl Machine for RaftMachine {
     type Command = RaftCommand;
 
-    /// Consecutive proposals are stepped as one batch, and so are consecutive writes.
+    /// Steps the replicator, then runs its effects. Up to the next other input, all `Propose` commands (no admission)
+    /// form one step, and all `Submit` commands (admission) the following one.
     fn take(&mut self, commands: &mut Vec<RaftCommand>) {
         let now = self.node.now();
         self.replicator.set_time(now);
