@@ -12,12 +12,12 @@ fn paths(text: &str) -> Vec<&str> {
         "crates/",
         "tests/",
         "proto/",
-        "bench/",
+        "packaging/",
         "xtask/",
         "fuzz/",
         ".ci/",
         "monitoring/",
-        "proto/",
+        "examples/",
     ];
     text.split('`')
         .skip(1)

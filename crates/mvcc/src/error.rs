@@ -18,7 +18,7 @@ pub enum MvccError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// A read exceeded the limits of a short read. It is internal, and never returned by this crate.
-    #[error("more is read than there is room for")]
+    #[error("the read exceeds the limits of a short read")]
     Long,
     /// The key index refers to a revision that is not in the database.
     #[error("bucket key: revision {0:?} is missing")]

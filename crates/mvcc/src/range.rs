@@ -37,7 +37,7 @@ pub(crate) struct Reader<'a> {
     pub index: &'a KeyIndex,
     pub keys: KeyReader<'a>,
     /// The writer's current batch, which is not yet in any view of the database.
-    pub uncommitted: Option<&'a Batch>,
+    pub current_batch: Option<&'a Batch>,
     /// The newest revision that this reader may see.
     pub current: i64,
     pub compacted: i64,
@@ -261,8 +261,8 @@ impl<'a> Reader<'a> {
         packer.remaining = order.len();
         for (at, position) in order {
             let key = RevisionKey::put(at);
-            let value = match self.uncommitted_value(key) {
-                Some(uncommitted) => uncommitted,
+            let value = match self.value_in_current_batch(key) {
+                Some(value) => value,
                 None => stored.get(key)?.ok_or(MvccError::Missing(key))?,
             };
             kvs[position] = packer.add(self.charge(value)?, at, keys_only)?;
@@ -274,8 +274,8 @@ impl<'a> Reader<'a> {
     /// Reads the pair stored at a put revision, from the writer's current batch or else from the backend.
     pub fn value(&self, revision: Revision) -> Result<Value<'a>, MvccError> {
         let key = RevisionKey::put(revision);
-        match self.uncommitted_value(key) {
-            Some(uncommitted) => self.charge(uncommitted),
+        match self.value_in_current_batch(key) {
+            Some(value) => self.charge(value),
             None => self.charge(self.keys.get(key)?.ok_or(MvccError::Missing(key))?),
         }
     }
@@ -288,8 +288,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Looks a revision up in the writer's current batch.
-    fn uncommitted_value(&self, key: RevisionKey) -> Option<Value<'a>> {
-        self.uncommitted.and_then(|batch| batch.get_revision(key)).map(Value::Pending)
+    fn value_in_current_batch(&self, key: RevisionKey) -> Option<Value<'a>> {
+        self.current_batch.and_then(|batch| batch.get_revision(key)).map(Value::Pending)
     }
 
     /// The stored pair of a key at the current revision.

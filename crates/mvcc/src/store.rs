@@ -112,7 +112,7 @@ impl Core {
             let reader = Reader {
                 index: &self.index,
                 keys: view.keys()?,
-                uncommitted: None,
+                current_batch: None,
                 current,
                 compacted,
                 byte_budget: Cell::new(usize::MAX),

@@ -271,7 +271,7 @@ impl Writer {
         Ok(Reader {
             index: &self.core.index,
             keys: view.keys()?,
-            uncommitted: Some(&self.batch),
+            current_batch: Some(&self.batch),
             current,
             compacted: self.compact_to.unwrap_or_else(|| self.core.compacted()),
             byte_budget: Cell::new(usize::MAX),

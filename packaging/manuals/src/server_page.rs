@@ -30,7 +30,7 @@ pub fn page() -> String {
          default it serves clients on port 2379 and peers on port 2380.",
     );
     page.paragraph(
-        "Each flag can also be set with an environment variable; the flag takes precedence. With a YAML configuration \
+        "Each flag can also be set with an environment variable, but not with both. With a YAML configuration \
          file (--config-file), all other flags and variables are ignored.",
     );
     page.section("Options");

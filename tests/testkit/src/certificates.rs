@@ -1,5 +1,5 @@
 //! A test CA that writes certificates, keys and CRLs to files, and builds matching member flags and client
-//! configurations. `bench`, `tests/faults` and the tests of `crates/net` include this file by path.
+//! configurations.
 
 use std::sync::Arc;
 

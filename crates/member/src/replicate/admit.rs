@@ -45,7 +45,7 @@ impl Replicator {
             }
         }
         self.append_or_forward(admitted, effects);
-        self.propose_unless(self.is_backlog_full(), exempt, effects);
+        self.propose_or_reject(self.is_backlog_full(), exempt, effects);
     }
 
     /// Admits queued writes while they fit.

@@ -13,7 +13,7 @@ impl Replicator {
     pub(super) fn propose(&mut self, proposals: Vec<Proposal>, effects: &mut Effects) {
         let is_overloaded = self.unapplied() > MAX_UNAPPLIED_URGENT
             && proposals.iter().all(|proposal| proposal.kind == EntryKind::Normal);
-        self.propose_unless(is_overloaded, proposals, effects);
+        self.propose_or_reject(is_overloaded, proposals, effects);
     }
 
     /// Committed entries that wait for the applier.
@@ -21,7 +21,12 @@ impl Replicator {
         self.commit.saturating_sub(self.applied)
     }
 
-    pub(super) fn propose_unless(&mut self, is_overloaded: bool, mut proposals: Vec<Proposal>, effects: &mut Effects) {
+    pub(super) fn propose_or_reject(
+        &mut self,
+        is_overloaded: bool,
+        mut proposals: Vec<Proposal>,
+        effects: &mut Effects,
+    ) {
         let refusal = if self.is_stopping() {
             Some(Refusal::Stopped)
         } else if is_overloaded || self.deferred.len() as u64 > MAX_UNAPPLIED_URGENT {

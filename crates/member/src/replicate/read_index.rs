@@ -28,7 +28,7 @@ impl Replicator {
             self.node.read_index(context);
         } else if !self.elections.is_campaigning() {
             // There is only one timer, and the election has priority.
-            effects.extend(self.reads.timer(self.now).map(Effect::WakeAfter));
+            effects.extend(self.reads.take_wake_delay(self.now).map(Effect::WakeAfter));
         }
     }
 

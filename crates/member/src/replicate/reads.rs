@@ -103,7 +103,7 @@ impl Reads {
     }
 
     /// The delay until the next request is due, for the caller to set a timer. Each due time is returned only once.
-    pub fn timer(&mut self, now: Duration) -> Option<Duration> {
+    pub fn take_wake_delay(&mut self, now: Duration) -> Option<Duration> {
         self.timer = self.due_at().filter(|at| *at != self.timer)?;
         self.timer.checked_sub(now)
     }
@@ -266,10 +266,13 @@ mod tests {
     fn requests_overlap_only_between_distant_members() {
         let ms = Duration::from_millis;
         let (mut close, _) = with_round_trip(300);
-        assert!(!close.is_due(ms(200)) && close.timer(ms(100)).is_none());
+        assert!(!close.is_due(ms(200)) && close.take_wake_delay(ms(100)).is_none());
 
         let (mut distant, first) = with_round_trip(48_000);
-        assert_eq!([distant.timer(ms(101)), distant.timer(ms(102))], [Some(ms(2)), None]);
+        assert_eq!(
+            [distant.take_wake_delay(ms(101)), distant.take_wake_delay(ms(102))],
+            [Some(ms(2)), None]
+        );
         assert!(!distant.is_due(ms(102)) && distant.is_due(ms(103)));
         distant.start_request(3, 0, ms(103));
         distant.handle_response(&first, 5, 1, ms(148));

@@ -45,7 +45,7 @@ pub(super) struct Ticket {
 
 /// A watcher in a pass.
 #[derive(Debug)]
-struct PassMember {
+struct PassWatcher {
     ticket: Ticket,
     target: Target,
     next: i64,
@@ -57,7 +57,7 @@ struct Pass {
     /// Every member has received its events before this revision.
     at: i64,
     /// May include watchers that have been cancelled since.
-    members: Vec<PassMember>,
+    members: Vec<PassWatcher>,
     /// How many members, from the front, have returned to the hub's router.
     resynced: usize,
     /// Maps keys to indexes into `members`.
@@ -72,7 +72,7 @@ pub(super) struct CatchUp {
     /// How many were cancelled while catching up.
     pub departures: usize,
     passes: VecDeque<Pass>,
-    waiting: Vec<PassMember>,
+    waiting: Vec<PassWatcher>,
 }
 
 /// The events that a step has read, each with a group of the pass's router. An event appears once per matching group.
@@ -297,9 +297,9 @@ impl State {
         self.is_behind(ticket).then(|| self.watchers.at_mut(ticket.watcher))
     }
 
-    fn member(&self, ticket: Ticket) -> Option<PassMember> {
+    fn member(&self, ticket: Ticket) -> Option<PassWatcher> {
         let watcher = self.is_behind(ticket).then(|| self.watchers.at(ticket.watcher))?;
-        Some(PassMember {
+        Some(PassWatcher {
             ticket,
             target: watcher.target.clone(),
             next: watcher.next,
@@ -310,7 +310,7 @@ impl State {
 
 impl CatchUp {
     /// Assigns `members` to passes, and also the waiting watchers if another pass may start.
-    fn assign(&mut self, mut members: Vec<PassMember>) {
+    fn assign(&mut self, mut members: Vec<PassWatcher>) {
         if self.passes.len() < MAX_PASSES {
             members.append(&mut self.waiting);
         }
@@ -328,21 +328,21 @@ impl CatchUp {
 }
 
 impl Pass {
-    fn new(at: i64, members: Vec<PassMember>) -> Pass {
+    fn new(at: i64, members: Vec<PassWatcher>) -> Pass {
         let mut pass = Pass { at, ..Pass::default() };
         members.into_iter().for_each(|member| pass.add(member));
         pass
     }
 
-    fn add(&mut self, member: PassMember) {
+    fn add(&mut self, member: PassWatcher) {
         let position = u32::try_from(self.members.len()).expect("no more members than watchers");
         self.router.insert(&member.target, position);
         self.members.push(member);
     }
 
-    fn into_members(self) -> impl Iterator<Item = PassMember> {
+    fn into_members(self) -> impl Iterator<Item = PassWatcher> {
         let at = self.at;
-        self.members.into_iter().map(move |member| PassMember {
+        self.members.into_iter().map(move |member| PassWatcher {
             next: member.next.max(at),
             ..member
         })

@@ -270,7 +270,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
     let request: pb::PutRequest = decode(message.clone())?;
     mvcc::check::put(&request)?;
     node.check_quota(quota::put_cost(&request)).await?;
-    match node.write_keys(&caller, Request::Put(request), message).await? {
+    match node.propose_within_quotas(&caller, Request::Put(request), message).await? {
         Response::Put(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -283,7 +283,7 @@ pub async fn put(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Enco
 pub async fn delete_range(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request: pb::DeleteRangeRequest = decode(message.clone())?;
     mvcc::check::delete(&request)?;
-    match node.write_keys(&caller, Request::DeleteRange(request), message).await? {
+    match node.propose_within_quotas(&caller, Request::DeleteRange(request), message).await? {
         Response::DeleteRange(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))
@@ -308,7 +308,7 @@ pub fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, messag
     }
     reply_later(tracker, async move {
         node.check_quota(quota::txn_cost(&request)).await?;
-        match node.write_keys(&caller, Request::Txn(request), message).await? {
+        match node.propose_within_quotas(&caller, Request::Txn(request), message).await? {
             Response::Txn(response) => Ok(finish_txn(&node, response)),
             other => Err(unexpected_response(&other)),
         }
@@ -383,7 +383,7 @@ pub async fn compact(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status>
 }
 
 pub(super) fn unexpected_response(response: &Response) -> Status {
-    Status::new(Code::Internal, format!("the applier gave an answer of another kind: {response:?}"))
+    Status::new(Code::Internal, format!("unexpected response type from the applier: {response:?}"))
 }
 
 #[cfg(test)]

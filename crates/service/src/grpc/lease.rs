@@ -46,7 +46,7 @@ pub async fn grant(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<En
 pub async fn revoke(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<Encoded, Status> {
     let request = decode(message.clone())?;
     node.require_user(&caller).await?;
-    match node.write_keys(&caller, Request::LeaseRevoke(request), message).await? {
+    match node.propose_within_quotas(&caller, Request::LeaseRevoke(request), message).await? {
         Response::LeaseRevoke(mut response) => {
             node.fill_header(&mut response.header);
             Ok(Encoded::message(&response))

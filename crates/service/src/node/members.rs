@@ -193,7 +193,7 @@ impl Node {
     async fn propose_change(&self, change: MemberChange, max_learners: Option<usize>) -> Result<Vec<Member>, Status> {
         let id = self.ids().next();
         let data = change.to_entry_with_limit(id, max_learners);
-        match self.submit(id, EntryKind::ConfChange, data).await? {
+        match self.propose_without_admission(id, EntryKind::ConfChange, data).await? {
             Response::Members(members) => {
                 log::info(
                     "applied a configuration change through raft",

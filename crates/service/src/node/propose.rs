@@ -105,7 +105,12 @@ impl Node {
 
     /// Proposes an entry that skips admission, and waits for its result. It sends `RaftCommand::Propose`; the `propose`
     /// methods send `RaftCommand::Submit`, which goes through admission.
-    pub(crate) async fn submit(&self, id: u64, kind: EntryKind, data: Bytes) -> Result<Response, Status> {
+    pub(crate) async fn propose_without_admission(
+        &self,
+        id: u64,
+        kind: EntryKind,
+        data: Bytes,
+    ) -> Result<Response, Status> {
         let proposal = Proposal {
             id: ProposalId(id),
             kind,

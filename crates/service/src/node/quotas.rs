@@ -52,7 +52,12 @@ impl Drop for ReservationGuard<'_> {
 
 impl Node {
     /// Proposes a client's put, delete, transaction or lease revocation. `raw` is `request` as the client encoded it.
-    pub(crate) async fn write_keys(&self, caller: &Caller, request: Request, raw: Bytes) -> Result<Response, Status> {
+    pub(crate) async fn propose_within_quotas(
+        &self,
+        caller: &Caller,
+        request: Request,
+        raw: Bytes,
+    ) -> Result<Response, Status> {
         let body = request.body().expect("a write has a body");
         AuditedCall::with_current(|call| call.select(&request));
         if self.auth().is_enabled() {
@@ -62,7 +67,7 @@ impl Node {
         let verdict = self.prefix_quotas().check(&self.state, &request, View::Local, || self.now());
         let reservation = match verdict.map_err(store_error)? {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
-            verdict => Box::pin(self.await_room(caller, request, verdict)).await?,
+            verdict => Box::pin(self.wait_for_quota(caller, request, verdict)).await?,
         };
         let mut guard = ReservationGuard {
             node: self,
@@ -98,7 +103,12 @@ impl Node {
         Err(Status::new(denied.code(), text))
     }
 
-    async fn await_room(&self, caller: &Caller, request: Request, mut verdict: Verdict) -> Result<Reservation, Status> {
+    async fn wait_for_quota(
+        &self,
+        caller: &Caller,
+        request: Request,
+        mut verdict: Verdict,
+    ) -> Result<Reservation, Status> {
         let (request, deadline) = (Arc::new(request), self.now() + self.limits.request_timeout);
         let (mut view, turn) = (View::Local, Arc::new(Notify::new()));
         // The first check had no ticket, so the next one follows at once.

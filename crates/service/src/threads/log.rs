@@ -33,7 +33,7 @@ pub(crate) struct LogMachine {
     pub(super) disk: DynDisk,
     pub(super) snap_dir: PathBuf,
     /// The appends that the next write will contain.
-    pub(super) pending: PendingWrite,
+    pub(super) pending: PendingAppend,
     /// The time spent in writes since the last sync. It is added to the sync's time, because a slow disk can block
     /// either.
     pub(super) write_time: Duration,
@@ -41,7 +41,7 @@ pub(crate) struct LogMachine {
 
 /// Consecutive append batches, merged into one.
 #[derive(Default)]
-pub(super) struct PendingWrite {
+pub(super) struct PendingAppend {
     entries: Vec<Entry>,
     hard_state: Option<HardState>,
     bytes: usize,
@@ -106,7 +106,7 @@ impl Machine for LogMachine {
     }
 }
 
-impl PendingWrite {
+impl PendingAppend {
     fn add(&mut self, mut batch: LogBatch) {
         self.bytes += batch
             .entries
@@ -153,7 +153,7 @@ impl LogMachine {
     }
 
     fn write(&mut self, wal: &mut wal::Wal) {
-        let PendingWrite {
+        let PendingAppend {
             entries,
             hard_state,
             bytes,

@@ -36,7 +36,7 @@ use self::chores::chores;
 use self::commit::CommitThread;
 use self::compact::{CompactionQueue, compact};
 use self::heartbeats::Heartbeats;
-use self::log::{LogMachine, PendingWrite};
+use self::log::{LogMachine, PendingAppend};
 use self::raft::RaftMachine;
 use crate::backup::WalHold;
 use crate::node::Node;
@@ -147,7 +147,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         chores: chore_sender,
         disk: settings.disk.clone(),
         snap_dir: settings.snap_dir.clone(),
-        pending: PendingWrite::default(),
+        pending: PendingAppend::default(),
         write_time: Duration::ZERO,
     };
     spawn_driver("log", queues.log.clone(), log_machine, None);
