@@ -28,6 +28,7 @@ pub mod srv {
     }
 }
 
+#[cfg(feature = "tls")]
 pub mod tls {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `InsecureServerVerifier`")]
@@ -52,6 +53,7 @@ impl crate::Client {
     }
 }
 
+#[cfg(feature = "tls")]
 impl crate::TlsConnector {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `start_tls`")]

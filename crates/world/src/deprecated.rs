@@ -14,6 +14,7 @@ pub mod os {
     }
 }
 
+#[cfg(any(test, feature = "sim"))]
 impl crate::sim::SimDisk {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `flip_bits`")]
