@@ -322,3 +322,28 @@ fn other_files_are_not_bundles() {
     );
     assert_eq!(found(&Evidence::default()), ["unreachable "]);
 }
+
+#[test]
+fn quorate_builds_are_compared_only_where_the_metrics_name_them() {
+    let is_reported =
+        |evidence: &Evidence| diagnose(evidence).findings.iter().any(|found| found.id == "unequal-versions");
+    let cluster = |commits: [&str; 3]| {
+        let mut evidence = healthy();
+        for (id, commit) in (1..).zip(commits) {
+            let series = format!("quorate_build_info{{commit=\"{commit}\",version=\"0.2.0\"}}");
+            set(&mut evidence, id, &series, [1.0; 2]);
+            let version = "3.7.4".to_owned();
+            evidence.probes[id - 1].status = Some(Status {
+                version,
+                ..Default::default()
+            });
+        }
+        evidence
+    };
+    assert!(is_reported(&cluster(["aa", "aa", "bb"])));
+
+    let mut equal = cluster(["aa"; 3]);
+    assert_eq!(diagnose(&equal).members[0].quorate_version.as_deref(), Some("0.2.0+aa"));
+    equal.probes[2].scrapes.clear();
+    assert!(!is_reported(&equal));
+}

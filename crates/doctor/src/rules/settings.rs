@@ -109,6 +109,10 @@ pub(super) fn unequal_flags(cluster: &Cluster<'_>) -> Vec<Finding> {
 
 pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
     let version = |member: &Member<'_>| {
+        // Only the metrics have Quorate's own version.
+        if member.is_quorate() && member.scrapes().is_empty() {
+            return None;
+        }
         Some(format!(
             "{} {}",
             if member.is_quorate() { "Quorate" } else { "etcd" },
