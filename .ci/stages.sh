@@ -26,6 +26,9 @@ artifacts=$work/artifacts
 tool=$work/tools
 export QUORATE_CLUSTER=$tool/cluster
 
+# Without --foreground, the command would leave the stage's process group, which .ci/run stops on exit.
+timeout() { command timeout --foreground "$@"; }
+
 # `cargo test` with a name filter succeeds when nothing matches; this fails instead.
 filtered_tests() { # ARGUMENT...
   local log passed
@@ -83,7 +86,7 @@ stage_binaries() {
     packaging/release "$artifacts"
     tar --extract --file "$artifacts"/*.tar.gz --directory "$bin" --strip-components 1 --wildcards '*/etcd' '*/etcd?tl'
   else
-    cargo build --release --locked --package=etcd --package=etcdctl --package=etcdutl --package=manuals
+    QUORATE_COMMIT=$(packaging/commit) cargo build --release --locked --package=etcd --package=etcdctl --package=etcdutl --package=manuals
     cp target/release/{etcd,etcdctl,etcdutl} "$bin/"
   fi
 }
@@ -148,8 +151,8 @@ stage_embed() { "$tool/embedded"; }
 
 stage sim default idle "simulated clusters and backups" "tools" "" ""
 stage_sim() {
-  "$tool/sim" --seeds 330 --from 100000
-  "$tool/sim" --backups --seeds 300 --from 100000
+  timeout 1200 "$tool/sim" --seeds 330 --from 100000
+  timeout 1200 "$tool/sim" --backups --seeds 300 --from 100000
 }
 
 # A fixed number of inputs, so that every machine checks the same ones.
@@ -291,7 +294,7 @@ stage previous release build "the previous release" "" "history" "$rust git"
 stage_previous() {
   local source=$cache/$previous_release
   [[ -d $source ]] || git archive --prefix="$previous_release/" "$previous_release" | tar --extract --directory "$cache"
-  (cd "$source" && CARGO_TARGET_DIR=target cargo build --release --locked --package={etcd,etcdctl,etcdutl})
+  (cd "$source" && QUORATE_COMMIT=$previous_release CARGO_TARGET_DIR=target cargo build --release --locked --package={etcd,etcdctl,etcdutl})
 }
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
