@@ -143,6 +143,9 @@ stage_mount_tests() { filtered_tests --test process -- --ignored needs_mount_; }
 stage loop-tests default test "Rust tests on a disk image that fails syncs" "tools" "root mount loop offline" "$rust mkfs.ext4"
 stage_loop_tests() { filtered_tests --test process -- --ignored needs_loop_; }
 
+stage ipv6-tests default test "Rust tests that need IPv6" "tools" "ipv6" "$rust"
+stage_ipv6_tests() { filtered_tests --lib -- --ignored needs_ipv6_; }
+
 stage kills default test "200 kills of a member" "tools" "offline" "$rust"
 stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
 

@@ -53,6 +53,7 @@ fn main() {
         replayed += 1;
         mismatches.extend(differences(&wanted, dir.path()));
     }
+    assert!(replayed > 100, "the golden file has only {replayed} steps");
     let (member, ..) = running.as_ref().expect("the golden file begins with a member");
     reads_a_password_from_a_pipe_that_stays_open(member);
     an_interrupt_fails_a_lock_waiter_but_not_the_holder(member);

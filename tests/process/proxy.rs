@@ -171,7 +171,7 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
     assert_eq!(past.values().await, (0, vec!["1".into(), "2".into(), "3".into()]));
 
     // The watches survive a restart of the member.
-    drop((member, plan.start()));
+    drop(member);
     let _member = plan.start();
     let request = put("k", "4");
     let started = Instant::now();

@@ -74,6 +74,7 @@ async fn run_faults(options: &Options) -> anyhow::Result<ExitCode> {
         options.seed
     );
     let rows = run::run_all(options, &dir).await?;
+    anyhow::ensure!(!rows.is_empty(), "no fault ran: every selected fault was skipped");
     let violations: usize = rows.iter().map(|row| row.violations.len()).sum();
     println!("{} faults played, {violations} violations", rows.len());
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

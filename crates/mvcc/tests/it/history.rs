@@ -266,7 +266,8 @@ fn kv_history_matches_etcd() {
 
 #[test]
 fn kv_history_matches_etcd_across_restarts() {
-    replay("fixtures/histories/kv.jsonl.gz", 2, 7, 400);
+    let compared = replay("fixtures/histories/kv.jsonl.gz", 2, 7, 400);
+    assert!(compared > 1000, "{compared}");
 }
 
 #[test]

@@ -251,17 +251,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wildcard_is_dual_stack() {
+    #[ignore = "needs IPv6"]
+    async fn needs_ipv6_wildcard_is_dual_stack() {
         for any in ["0.0.0.0:0", "[::]:0", ":0"] {
             let listener = Listener::tcp(any, false, &[]).unwrap();
             let port = port(&listener);
             let listener = listener.register().unwrap();
             for (host, is_v4) in [("127.0.0.1", true), ("::1", false)] {
-                // The host may lack IPv6.
-                let Ok(_client) = TcpStream::connect((host, port)) else {
-                    assert!(!is_v4, "{any} does not accept connections to {host}");
-                    continue;
-                };
+                let _client = TcpStream::connect((host, port)).unwrap();
                 let Ok(Accepted::Tcp(_, from)) = listener.accept().await else {
                     panic!("a TCP connection")
                 };
@@ -271,10 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_leaves_the_other_family_to_another_listener() {
-        let taken = Listener::tcp("[::1]:0", false, &[]);
-        // The host may lack IPv6.
-        let Ok(taken) = taken else { return };
+    #[ignore = "needs IPv6"]
+    fn needs_ipv6_wildcard_leaves_the_other_family_to_another_listener() {
+        let taken = Listener::tcp("[::1]:0", false, &[]).unwrap();
         let any = format!("0.0.0.0:{}", port(&taken));
         let other = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port(&taken));
         assert!(Listener::tcp(&any, false, &[other]).is_ok());

@@ -207,12 +207,14 @@ fn rewrite(records: &[Record], disk: &DynDisk, dir: &Path) {
 #[ignore = "long"]
 fn rewriting_records_reproduces_etcd_segments() {
     let mut fixtures = FixtureCache::default();
+    let mut compared = 0;
     for golden in golden_files("wal") {
         // Skip corrupt WALs, and those of 3.7, which omits a zero entry type that `Wal` writes for 3.5 and 3.6. One of
         // the large fixtures is enough.
         if golden.name.contains("-wal-") || golden.name.starts_with("3.7.") || golden.name == "3.5.33-walcut" {
             continue;
         }
+        compared += 1;
         let fixture = fixtures.get(&golden.name);
         let dir = golden.member.join("wal");
         let names = wal::segments(&fixture.dyn_disk, &dir).unwrap();
@@ -247,4 +249,5 @@ fn rewriting_records_reproduces_etcd_segments() {
             assert!(same, "{} {name}", golden.label);
         }
     }
+    assert!(compared > 5, "only {compared} WALs were compared");
 }
