@@ -332,9 +332,10 @@ fn quorate_builds_are_compared_only_where_the_metrics_name_them() {
         for (id, commit) in (1..).zip(commits) {
             let series = format!("quorate_build_info{{commit=\"{commit}\",version=\"0.2.0\"}}");
             set(&mut evidence, id, &series, [1.0; 2]);
-            let version = "3.7.4".to_owned();
             evidence.probes[id - 1].status = Some(Status {
-                version,
+                id: id.to_string(),
+                leader: "1".to_owned(),
+                version: "3.7.4".to_owned(),
                 ..Default::default()
             });
         }
