@@ -158,8 +158,9 @@ stage_sim() {
   timeout 1200 "$tool/sim" --backups --seeds 300 --from 100000
 }
 
-# A fixed number of inputs, so that every machine checks the same ones.
-stage fuzz default build "fuzzing of parsers" "tools" "" ""
+# A fixed number of inputs, so that every machine checks the same ones. The fuzzer reports a slow input as a hang, so it
+# cannot run at a low priority.
+stage fuzz default test "fuzzing of parsers" "tools" "" ""
 stage_fuzz() { "$tool/fuzz" all --seed 1 --iterations 300; }
 
 # With its own target directory, it keeps no test waiting for Cargo's lock.
@@ -303,7 +304,7 @@ stage_previous() {
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
 stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/$previous_release/target/release"; }
 
-stage fresh-seeds release idle "simulation and fuzzing with new seeds" "tools" "" ""
+stage fresh-seeds release test "simulation and fuzzing with new seeds" "tools" "" ""
 stage_fresh_seeds() {
   local seed=$SRANDOM
   echo "first seed: $seed"
