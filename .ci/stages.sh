@@ -152,7 +152,7 @@ stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapt
 stage embed default test "the embedding example" "tools" "offline" ""
 stage_embed() { "$tool/embedded"; }
 
-stage sim default idle "simulated clusters and backups" "tools" "" ""
+stage sim default build "simulated clusters and backups" "tools" "" ""
 stage_sim() {
   timeout 1200 "$tool/sim" --seeds 330 --from 100000
   timeout 1200 "$tool/sim" --backups --seeds 300 --from 100000
