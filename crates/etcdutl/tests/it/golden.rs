@@ -104,7 +104,7 @@ fn normalize(text: &str) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
         if line.starts_with("Usage:") {
-            // Usage after an error, or help by itself.
+            // Usage after an error, or help on request.
             return if out.starts_with("Error: ") {
                 out + "$USAGE\n"
             } else {
