@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::requests::{DELETE, GRANT, TXN, delete, metric, put, send, txn_with_false_compare};
 use crate::{auth, tls};
 use testkit::cluster::{Cluster, MEMBER_ADD, MOVE_LEADER, PUT, RANGE};
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect};
 use testkit::wait::{ensure, until};
@@ -28,8 +28,8 @@ fn read_records(path: &Path) -> Vec<Value> {
     records.filter(|record| record["op"] != "Start" && record["op"] != "Stop").collect()
 }
 
-fn with_audit_log(plan: Plan, path: &Path, flags: &[&str]) -> Plan {
-    plan.with(&[&format!("--audit-log={}", path.display()), "--bcrypt-cost=4"])
+fn with_audit_log(spec: MemberSpec, path: &Path, flags: &[&str]) -> MemberSpec {
+    spec.with(&[&format!("--audit-log={}", path.display()), "--bcrypt-cost=4"])
         .with(flags)
 }
 
@@ -65,7 +65,7 @@ async fn open_stream(client: &Client, token: &str, path: &'static str, request: 
 async fn records_name_the_caller_and_hold_no_secret() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), tls::test_ca());
     let path = dir.path().join("audit.log");
-    let member = tls::start(&with_audit_log(tls::mtls_plan(dir.path(), &ca), &path, &[]), &ca).await;
+    let member = tls::start(&with_audit_log(tls::mtls_spec(dir.path(), &ca), &path, &[]), &ca).await;
     let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
     tls::post(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
     auth::enable_auth(&alice).await;
@@ -187,7 +187,7 @@ async fn levels_and_filters_never_hide_administration() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
-        let member = tls::start(&with_audit_log(tls::mtls_plan(dir.path(), &ca), &path, flags), &ca).await;
+        let member = tls::start(&with_audit_log(tls::mtls_spec(dir.path(), &ca), &path, flags), &ca).await;
         let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
         for key in ["/a/1", "/a/x/1", "/b"] {
             send(&alice, "", PUT, &put(key, "")).await.unwrap();
@@ -224,7 +224,7 @@ async fn each_revision_is_in_exactly_one_members_log() {
             ("ETCD_AUDIT_LOG", path.to_str().unwrap()),
             ("ETCD_AUDIT_LOG_ROTATION_CONFIG_JSON", r#"{"maxsize":9999}"#),
         ];
-        cluster.plans[index]
+        cluster.specs[index]
             .environment
             .extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         cluster.restart(index);
@@ -333,7 +333,7 @@ async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
-    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
+    let member = with_audit_log(MemberSpec::new(dir.path()), &path, &[]).start();
     put_many(&member, WRITES).await;
     let pipe = std::io::BufReader::new(std::fs::File::open(&path).unwrap());
     let reader = std::thread::spawn(|| {
@@ -356,7 +356,7 @@ async fn an_unread_pipe_fails_no_write_and_counts_every_drop() {
 async fn a_removed_file_is_created_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
+    let member = with_audit_log(MemberSpec::new(dir.path()), &path, &[]).start();
     for total in [100, 200] {
         put_many(&member, 100).await;
         assert_eq!(
@@ -374,7 +374,7 @@ async fn needs_mount_a_full_audit_disk_fails_no_write_and_tears_no_line() {
     let mount = crate::disk::Mount::new(dir.path().join("disk"), "2m");
     let (path, ballast) = (mount.0.join("audit.log"), mount.0.join("ballast"));
     std::fs::write(&ballast, vec![1; 1 << 20]).unwrap();
-    let member = with_audit_log(Plan::new(dir.path()), &path, &[]).start();
+    let member = with_audit_log(MemberSpec::new(dir.path()), &path, &[]).start();
     put_many(&member, 1000).await;
     let [written, dropped] = wait_for_counters(&member).await;
     assert!(dropped > 0 && written + dropped == 1000);

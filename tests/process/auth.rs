@@ -9,7 +9,7 @@ use http2::{Encoded, Metadata};
 use serde_json::{Value, json};
 
 use crate::tls;
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::connect;
 use testkit::wait::until;
 
@@ -67,15 +67,15 @@ fn normalize(response: &mut Value, expected: &Value) {
 #[ignore = "long"]
 async fn responses_match_those_recorded_from_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
+    let mut spec = MemberSpec::new(dir.path());
     let (client, peer) = (
-        format!("http://127.0.0.1:{}", plan.client_port),
-        format!("http://127.0.0.1:{}", plan.peer_port),
+        format!("http://127.0.0.1:{}", spec.client_port),
+        format!("http://127.0.0.1:{}", spec.peer_port),
     );
     // IDs derive from the advertised URLs, so these match the recording. No client connects to them.
-    plan.arguments = Some(vec![
+    spec.arguments = Some(vec![
         "--name=m0".into(),
-        format!("--data-dir={}", plan.data.display()),
+        format!("--data-dir={}", spec.data.display()),
         format!("--listen-client-urls={client}"),
         "--advertise-client-urls=http://127.0.0.1:14101".into(),
         format!("--listen-peer-urls={peer}"),
@@ -86,7 +86,7 @@ async fn responses_match_those_recorded_from_etcd() {
         "--auth-token-ttl=3000".into(),
         "--unsafe-no-fsync".into(),
     ]);
-    let member = plan.start();
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut tokens: HashMap<String, String> = HashMap::new();
     for line in recorded_history() {
@@ -149,9 +149,9 @@ pub fn error_message(response: &Value) -> &str {
 async fn a_client_certificate_identifies_its_user() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = tls::test_ca();
-    let mut plan = tls::mtls_plan(dir.path(), &ca);
-    plan.extra.push("--bcrypt-cost=4".into());
-    let member = tls::start(&plan, &ca).await;
+    let mut spec = tls::mtls_spec(dir.path(), &ca);
+    spec.extra.push("--bcrypt-cost=4".into());
+    let member = tls::start(&spec, &ca).await;
     let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.expect("a connection");
     enable_auth(&alice).await;
     let put = |key: &str| json!({ "key": key });
@@ -175,7 +175,7 @@ async fn a_client_certificate_identifies_its_user() {
     );
     // Authentication stays enabled after a restart.
     assert!(member.terminate().success());
-    let member = plan.spawn();
+    let member = spec.spawn();
     let connect = async || tls::grpc(&member.endpoint, ca.client(Some("alice"))).await;
     let client = until(connect, || member.log_text()).await;
     let old = call_json(&client, "KV/Put", &put("YjE="), Some(&root)).await;
@@ -193,8 +193,8 @@ async fn a_jwt_survives_a_restart_but_not_a_new_auth_revision() {
     let key = dir.path().join("secret.key");
     std::fs::write(&key, "a secret for tests").expect("a file");
     let token = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1h", key.display());
-    let plan = Plan::new(dir.path()).with(&["--bcrypt-cost=4", &token]);
-    let member = plan.start();
+    let spec = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4", &token]);
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     enable_auth(&client).await;
     let root = login(&client).await;
@@ -202,7 +202,7 @@ async fn a_jwt_survives_a_restart_but_not_a_new_auth_revision() {
     assert!(call_json(&client, "KV/Range", &range, Some(&root)).await["header"].is_object());
     // Unlike a simple token, a JWT is valid after a restart.
     assert!(member.terminate().success());
-    let member = plan.start();
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     assert!(call_json(&client, "Auth/UserList", &json!({}), Some(&root)).await["users"].is_array());
     let added = call_json(&client, "Auth/UserAdd", &json!({"name": "bob", "password": "x"}), Some(&root)).await;

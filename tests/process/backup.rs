@@ -13,7 +13,7 @@ use etcdutl::{backup, hashkv::hashkv, log, print::Format};
 use mvcc::HashKv;
 
 use testkit::cluster::{Cluster, PUT};
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect};
 use testkit::wait::{ensure, until, wait_for_log};
 
@@ -165,7 +165,7 @@ async fn restores_succeed_after_deletes_crashes_and_target_outages() {
     let last = fixture.hash(2).await;
     for index in 0..3 {
         fixture.cluster.kill(index);
-        fs::remove_dir_all(&fixture.cluster.plans[index].data).unwrap();
+        fs::remove_dir_all(&fixture.cluster.specs[index].data).unwrap();
     }
     assert_eq!(fixture.restore("lost", Until::Newest), Ok(last));
     assert_eq!(
@@ -219,15 +219,15 @@ fn check_corruption_is_detected(fixture: &BackupCluster, intact: &HashKv) {
 struct BackupMember {
     dir: tempfile::TempDir,
     url: String,
-    plan: Plan,
+    spec: MemberSpec,
 }
 
 impl BackupMember {
     fn new(flags: &[&str]) -> BackupMember {
         let dir = tempfile::tempdir().unwrap();
         let url = format!("file://{}/target", dir.path().display());
-        let plan = Plan::new(dir.path()).with(&[&[&*format!("--backup-to={url}")], flags].concat());
-        BackupMember { dir, url, plan }
+        let spec = MemberSpec::new(dir.path()).with(&[&[&*format!("--backup-to={url}")], flags].concat());
+        BackupMember { dir, url, spec }
     }
 
     fn histories(&self) -> Vec<History> {
@@ -270,22 +270,22 @@ async fn back_up(member: &Member) -> i64 {
 #[ignore = "long"]
 async fn a_restored_cluster_names_its_parent_and_expires_it() {
     let mut fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     let revision = back_up(&member).await;
     assert!(member.terminate().success());
     let parent = fixture.histories()[0].name;
 
-    fixture.plan.data = fixture.dir.path().join("again");
+    fixture.spec.data = fixture.dir.path().join("again");
     let bumped = |data_dir: &Path| Restore {
         bump_revision: 1000,
         mark_compacted: true,
         ..restore_options(&fixture.url, data_dir, Until::Newest)
     };
     assert_eq!(
-        restore(&disk(), &bumped(&fixture.plan.data), log::nowhere).unwrap().revision,
+        restore(&disk(), &bumped(&fixture.spec.data), log::nowhere).unwrap().revision,
         revision + 1000
     );
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     let parent_is_gone = async || {
         back_up(&member).await;
         ensure(fixture.histories().iter().all(|history| history.name != parent), "the parent stays")
@@ -304,16 +304,16 @@ async fn a_second_restore_replaces_the_first() {
     let mut fixture = BackupMember::new(&[]);
     let mut last = 0;
     for attempt in 1..=3 {
-        let member = fixture.plan.start();
+        let member = fixture.spec.start();
         last = back_up(&member).await;
         assert!(member.terminate().success());
-        fixture.plan.data = fixture.dir.path().join(format!("attempt {attempt}"));
+        fixture.spec.data = fixture.dir.path().join(format!("attempt {attempt}"));
         let options = Restore {
             bump_revision: 1000 * attempt,
             mark_compacted: true,
             ..restore_options(
                 &format!("{}/{}", fixture.url, fixture.histories()[0].name),
-                &fixture.plan.data,
+                &fixture.spec.data,
                 Until::Newest,
             )
         };
@@ -331,14 +331,14 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
     let mut fixture = BackupCluster::start(dir.path());
     fixture.cluster.put(0, "early", "1").await;
     fixture.wait_for_backup(0).await;
-    let state = fixture.cluster.plans[0].data.join("member/backup.json");
+    let state = fixture.cluster.specs[0].data.join("member/backup.json");
     until(async || ensure(state.exists(), "no backup state"), || fixture.cluster.log(0)).await;
     fixture.cluster.kill(0);
     fixture.cluster.put(1, "late", "2").await;
     fixture.wait_for_backup(1).await;
     (1..3).for_each(|index| fixture.cluster.kill(index));
     let request = Recover {
-        data_dir: fixture.cluster.plans[0].data.clone(),
+        data_dir: fixture.cluster.specs[0].data.clone(),
         compare: Vec::new(),
         output_dir: Some(dir.path().join("recovered")),
         bump_revision: 1000,
@@ -359,9 +359,9 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
     let histories = || History::list_all(&Target::open(&fixture.url).unwrap()).unwrap();
     let old = histories();
     let flags = [&*format!("--backup-to={}", fixture.url), "--backup-interval=1s", "--backup-keep=1s"];
-    let mut plan = Plan::new(dir.path()).with(&flags);
-    plan.data = request.output_dir.clone().unwrap();
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path()).with(&flags);
+    spec.data = request.output_dir.clone().unwrap();
+    let member = spec.start();
     // Twice, because the first deletion may come before the link is as old as the retention.
     for _ in 0..2 {
         back_up(&member).await;
@@ -378,7 +378,7 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
             .contains("more than one history")
     );
     member.terminate();
-    fs::rename(&plan.data, dir.path().join("moved")).unwrap();
+    fs::rename(&spec.data, dir.path().join("moved")).unwrap();
     let again = recover_with(&disk(), &request, &Default::default(), log::nowhere).unwrap_err();
     assert!(format!("{again:?}").contains(&histories()[old.len()].name.to_string()), "{again:?}");
 }
@@ -386,14 +386,14 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
 #[tokio::test]
 async fn a_member_on_an_empty_disk_begins_an_unrelated_history() {
     let fixture = BackupMember::new(&["--backup-interval=1s", "--backup-keep=1s"]);
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     put(&member, Vec::new()).await;
     let revision = back_up(&member).await;
     member.kill();
     let real = fixture.histories().remove(0);
-    fs::remove_dir_all(&fixture.plan.data).unwrap();
+    fs::remove_dir_all(&fixture.spec.data).unwrap();
 
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     let has_expired_its_own = async || {
         back_up(&member).await;
         ensure(fixture.histories()[1].snapshots[0].revision > 3, "retention has not acted")
@@ -411,7 +411,7 @@ async fn a_member_on_an_empty_disk_begins_an_unrelated_history() {
 #[tokio::test]
 async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
     let fixture = BackupMember::new(&["--backup-keep=7d"]);
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     for _ in 0..4 {
         back_up(&member).await;
     }
@@ -428,14 +428,14 @@ async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
             .restored_revision(&fixture.url)
             .is_err_and(|text| text.contains("are missing"))
     );
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     let revision = back_up(&member).await;
     assert!(member.terminate().success());
     backup::verify(&fixture.url).unwrap();
     assert_eq!(fixture.restored_revision(&fixture.url), Ok(revision));
 
     fs::rename(&target, fixture.dir.path().join("unmounted")).unwrap();
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     wait_for_log(&member, "no longer exists", 1).await;
     assert!(status(&member).await.behind_seconds > 0 && !target.exists());
     let client = connect(&member.endpoint).await.unwrap();
@@ -450,8 +450,8 @@ async fn an_upgraded_member_continues_a_backup_of_format_1() {
     tar::Archive::new(flate2::read::GzDecoder::new(&compressed[..]))
         .unpack(fixture.dir.path())
         .unwrap();
-    fixture.plan.data = fixture.dir.path().join("data");
-    let member = fixture.plan.start();
+    fixture.spec.data = fixture.dir.path().join("data");
+    let member = fixture.spec.start();
     let revision = back_up(&member).await;
     member.kill();
     let histories = fixture.histories();
@@ -466,7 +466,7 @@ async fn an_upgraded_member_continues_a_backup_of_format_1() {
 #[ignore = "long"]
 async fn a_restored_nospace_alarm_is_cleared() {
     let mut fixture = BackupMember::new(&[]);
-    let member = fixture.plan.start();
+    let member = fixture.spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     let own: pb::StatusResponse = call(&client, "/etcdserverpb.Maintenance/Status", &pb::StatusRequest {})
         .await
@@ -479,9 +479,9 @@ async fn a_restored_nospace_alarm_is_cleared() {
     back_up(&member).await;
     let _: pb::AlarmResponse = call(&client, ALARM, &raise).await.unwrap();
     assert!(member.terminate().success());
-    fixture.plan.data = fixture.dir.path().join("again");
-    restore_and_hash(&fixture.url, &fixture.plan.data, Until::Newest).unwrap();
-    let member = fixture.plan.start();
+    fixture.spec.data = fixture.dir.path().join("again");
+    restore_and_hash(&fixture.url, &fixture.spec.data, Until::Newest).unwrap();
+    let member = fixture.spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     let alarms = async || {
         call::<pb::AlarmResponse>(&client, ALARM, &pb::AlarmRequest::default())

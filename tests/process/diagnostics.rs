@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{auth, tls};
 use testkit::cluster::{Cluster, MEMBER_LIST, PUT};
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{connect, http};
 use testkit::wait::{ensure, until};
@@ -29,7 +29,7 @@ fn put(key: &str, bytes: usize, lease: i64) -> pb::PutRequest {
 #[tokio::test]
 async fn only_root_sees_key_names_and_users() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();
     auth::enable_auth(&client).await;
     let token = auth::login(&client).await;
@@ -92,19 +92,19 @@ async fn only_root_sees_key_names_and_users() {
 #[tokio::test]
 async fn a_member_that_starts_without_a_quorum_reports_at_its_metrics_url() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut plan, metrics) = (Plan::new(dir.path()), format!("127.0.0.1:{}", free_port()));
+    let (mut spec, metrics) = (MemberSpec::new(dir.path()), format!("127.0.0.1:{}", free_port()));
     let ca = tls::test_ca();
-    plan.extra = vec![
+    spec.extra = vec![
         format!(
             "--initial-cluster=default=http://127.0.0.1:{},absent=http://127.0.0.1:{}",
-            plan.peer_port,
+            spec.peer_port,
             free_port()
         ),
         format!("--listen-metrics-urls=http://{metrics}"),
         format!("--cert-file={}", ca.path("server.pem")),
         format!("--key-file={}", ca.path("server.key")),
     ];
-    let member = plan.spawn();
+    let member = spec.spawn();
     let has = async |path: &str, text: &str| {
         let matches = async || {
             ensure(

@@ -7,7 +7,7 @@ use api::pb::etcdserverpb as pb;
 use etcdutl::log;
 use etcdutl::restore::{Restore, Until, restore};
 
-use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_plan};
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_spec};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 async fn member_names(cluster: &Cluster, index: usize) -> Vec<String> {
@@ -30,25 +30,25 @@ async fn force_new_cluster_recovers_from_a_lost_majority() {
     let old = dir.path().join("old");
     for index in [1, 2] {
         cluster.kill(index);
-        fs::rename(&cluster.plans[index].data, old.with_extension(index.to_string())).unwrap();
+        fs::rename(&cluster.specs[index].data, old.with_extension(index.to_string())).unwrap();
     }
     cluster.kill(0);
 
-    let original_arguments = cluster.plans[0].arguments.clone().unwrap();
-    cluster.plans[0].arguments = Some([&original_arguments[..], &["--force-new-cluster".to_owned()]].concat());
+    let original_arguments = cluster.specs[0].arguments.clone().unwrap();
+    cluster.specs[0].arguments = Some([&original_arguments[..], &["--force-new-cluster".to_owned()]].concat());
     cluster.restart(0);
     assert_eq!(cluster.get(0, "before", false).await.as_deref(), Some("1"));
     cluster.put(0, "alone", "2").await;
     assert_eq!(member_names(&cluster, 0).await, ["m0"]);
     // The flag is needed for one start only.
     cluster.kill(0);
-    cluster.plans[0].arguments = Some(original_arguments);
+    cluster.specs[0].arguments = Some(original_arguments);
     cluster.restart(0);
     assert_eq!(cluster.get(0, "alone", false).await.as_deref(), Some("2"));
 
-    let mut initial = format!("m0=http://127.0.0.1:{}", cluster.plans[0].peer_port);
+    let mut initial = format!("m0=http://127.0.0.1:{}", cluster.specs[0].peer_port);
     for index in [1, 2] {
-        let url = format!("http://127.0.0.1:{}", cluster.plans[index].peer_port);
+        let url = format!("http://127.0.0.1:{}", cluster.specs[index].peer_port);
         let add = pb::MemberAddRequest {
             peer_ur_ls: vec![url.clone()],
             is_learner: false,
@@ -57,11 +57,11 @@ async fn force_new_cluster_recovers_from_a_lost_majority() {
         let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
         assert_eq!(added.members.len(), index + 1);
         initial = format!("{initial},m{index}={url}");
-        let mut plan = named_plan(dir.path(), index);
-        (plan.client_port, plan.peer_port) = (cluster.plans[index].client_port, cluster.plans[index].peer_port);
-        let flags = flags(index, &plan, "http", &initial, "existing");
-        configure(&mut plan, dir.path(), index, &flags, ConfigStyle::Equals);
-        cluster.plans[index] = plan;
+        let mut spec = named_spec(dir.path(), index);
+        (spec.client_port, spec.peer_port) = (cluster.specs[index].client_port, cluster.specs[index].peer_port);
+        let flags = flags(index, &spec, "http", &initial, "existing");
+        configure(&mut spec, dir.path(), index, &flags, ConfigStyle::Equals);
+        cluster.specs[index] = spec;
         cluster.restart(index);
         assert_eq!(cluster.get(index, "alone", false).await.as_deref(), Some("2"));
     }
@@ -70,9 +70,9 @@ async fn force_new_cluster_recovers_from_a_lost_majority() {
 
     // An old member that returns learns of its removal, and exits.
     cluster.kill(1);
-    fs::rename(&cluster.plans[1].data, dir.path().join("new.1")).unwrap();
-    fs::rename(old.with_extension("1"), &cluster.plans[1].data).unwrap();
-    let mut returned = cluster.plans[1].spawn();
+    fs::rename(&cluster.specs[1].data, dir.path().join("new.1")).unwrap();
+    fs::rename(old.with_extension("1"), &cluster.specs[1].data).unwrap();
+    let mut returned = cluster.specs[1].spawn();
     returned.wait_for_exit(WAIT_TIMEOUT);
     assert!(cluster.log(1).contains("removed"), "{}", cluster.log(1));
     cluster.put(2, "without it", "3").await;
@@ -93,13 +93,13 @@ async fn a_database_copy_restores_a_lost_cluster() {
         cluster.members[index].take().unwrap().terminate();
     }
     let copy = dir.path().join("copy.db");
-    fs::copy(cluster.plans[0].data.join("member/snap/db"), &copy).unwrap();
+    fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();
     let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    let url = |index: usize| format!("http://127.0.0.1:{}", cluster.plans[index].peer_port);
+    let url = |index: usize| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port);
     let initial: Vec<String> = (0..3).map(|index| format!("m{index}={}", url(index))).collect();
     for index in [0, 1] {
         // Empties the data directory without removing it, as runbooks do.
-        let data = &cluster.plans[index].data;
+        let data = &cluster.specs[index].data;
         fs::remove_dir_all(data.join("member")).unwrap();
         restore(
             &disk,

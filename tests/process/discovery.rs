@@ -8,27 +8,27 @@ use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use crate::namespaces;
 use testkit::certificates::TestCa;
 use testkit::dns;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect, connect_over};
 use testkit::wait::{WAIT_TIMEOUT, until};
 
 /// A member that advertises its peer URL under `host`, and discovers its peers as `flags` specify.
-fn plan(dir: &Path, name: &str, host: &str, flags: &[String]) -> Plan {
-    let mut plan = Plan::new(dir);
-    plan.data = dir.join(name);
-    plan.log = dir.join(format!("{name}.log"));
-    let client = format!("http://127.0.0.1:{}", plan.client_port);
+fn spec(dir: &Path, name: &str, host: &str, flags: &[String]) -> MemberSpec {
+    let mut spec = MemberSpec::new(dir);
+    spec.data = dir.join(name);
+    spec.log = dir.join(format!("{name}.log"));
+    let client = format!("http://127.0.0.1:{}", spec.client_port);
     let mut arguments = vec![
         format!("--name={name}"),
-        format!("--data-dir={}", plan.data.display()),
+        format!("--data-dir={}", spec.data.display()),
         format!("--listen-client-urls={client}"),
         format!("--advertise-client-urls={client}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{}", plan.peer_port),
-        format!("--initial-advertise-peer-urls=http://{host}:{}", plan.peer_port),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", spec.peer_port),
+        format!("--initial-advertise-peer-urls=http://{host}:{}", spec.peer_port),
     ];
     arguments.extend_from_slice(flags);
-    plan.arguments = Some(arguments);
-    plan
+    spec.arguments = Some(arguments);
+    spec
 }
 
 /// Waits until all three members have published their attributes, and returns the names and peer URLs that `member`
@@ -57,11 +57,11 @@ async fn members_discover_each_other_through_another_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = TestCa::new();
     ca.issue("server", &["127.0.0.1"], ServerAuth, 1);
-    let mut service_plan = Plan::new(dir.path());
-    service_plan.client_scheme = "https";
+    let mut service_spec = MemberSpec::new(dir.path());
+    service_spec.client_scheme = "https";
     let file = |flag: &str, name: &str| format!("--{flag}={}", ca.path(name));
-    service_plan.extra = vec![file("cert-file", "server.pem"), file("key-file", "server.key")];
-    let service = service_plan.spawn();
+    service_spec.extra = vec![file("cert-file", "server.pem"), file("key-file", "server.key")];
+    let service = service_spec.spawn();
 
     let flags = [
         format!("--discovery-endpoints=https://{}", service.endpoint),
@@ -85,21 +85,21 @@ async fn members_discover_each_other_through_another_etcd() {
     };
     until(write, || service.log_text()).await;
 
-    let plans: Vec<Plan> = (0..3).map(|i| plan(dir.path(), &format!("m{i}"), "127.0.0.1", &flags)).collect();
-    let running: Vec<Member> = plans.iter().map(Plan::spawn).collect();
+    let specs: Vec<MemberSpec> = (0..3).map(|i| spec(dir.path(), &format!("m{i}"), "127.0.0.1", &flags)).collect();
+    let running: Vec<Member> = specs.iter().map(MemberSpec::spawn).collect();
     let found = wait_for_members(&running[0]).await;
     for (number, (name, urls)) in found.iter().enumerate() {
         assert_eq!(
             (name, urls),
             (
                 &format!("m{number}"),
-                &vec![format!("http://127.0.0.1:{}", plans[number].peer_port)]
+                &vec![format!("http://127.0.0.1:{}", specs[number].peer_port)]
             )
         );
     }
     assert_eq!(wait_for_members(&running[2]).await, found);
 
-    let mut late = plan(dir.path(), "m3", "127.0.0.1", &flags).spawn();
+    let mut late = spec(dir.path(), "m3", "127.0.0.1", &flags).spawn();
     assert_eq!(late.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = late.log_text();
     assert!(
@@ -117,23 +117,23 @@ async fn needs_mount_members_discover_each_other_through_srv_records() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--discovery-srv=quorate.test".to_owned(), "--discovery-srv-name=blue".to_owned()];
-    let plans: Vec<Plan> = (0..3)
-        .map(|i| plan(dir.path(), &format!("m{i}"), &format!("m{i}.quorate.test"), &flags))
+    let specs: Vec<MemberSpec> = (0..3)
+        .map(|i| spec(dir.path(), &format!("m{i}"), &format!("m{i}.quorate.test"), &flags))
         .collect();
-    let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, plans[i].peer_port, format!("m{i}.quorate.test"))).collect();
+    let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, specs[i].peer_port, format!("m{i}.quorate.test"))).collect();
     dns::serve("127.0.0.1:53", move |name, _| match name {
         "_etcd-server-blue._tcp.quorate.test" => (dns::NOERROR, records.clone()),
         _ => (dns::NXDOMAIN, Vec::new()),
     });
-    let running: Vec<Member> = plans.iter().map(Plan::spawn).collect();
+    let running: Vec<Member> = specs.iter().map(MemberSpec::spawn).collect();
     let found = wait_for_members(&running[1]).await;
     for (number, (name, urls)) in found.iter().enumerate() {
-        let url = format!("http://m{number}.quorate.test:{}", plans[number].peer_port);
+        let url = format!("http://m{number}.quorate.test:{}", specs[number].peer_port);
         assert_eq!((name, urls), (&format!("m{number}"), &vec![url]));
     }
 
     // A member that is not in the SRV records fails to start.
-    let mut unlisted = plan(dir.path(), "m3", "m0.quorate.test", &flags).spawn();
+    let mut unlisted = spec(dir.path(), "m3", "m0.quorate.test", &flags).spawn();
     assert_eq!(unlisted.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = unlisted.log_text();
     assert!(log.contains("cannot find local etcd member \\\"m3\\\" in SRV records"), "{log}");
@@ -149,8 +149,8 @@ async fn needs_mount_srv_discovery_ignores_a_wildcard_search_domain() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let flags = ["--discovery-srv=quorate.test".to_owned()];
-    let plans: Vec<Plan> = (0..3).map(|i| plan(dir.path(), &format!("m{i}"), "127.0.0.1", &flags)).collect();
-    let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, plans[i].peer_port, format!("m{i}.quorate.test"))).collect();
+    let specs: Vec<MemberSpec> = (0..3).map(|i| spec(dir.path(), &format!("m{i}"), "127.0.0.1", &flags)).collect();
+    let records: Vec<dns::Srv> = (0..3).map(|i| (0, 0, specs[i].peer_port, format!("m{i}.quorate.test"))).collect();
     let address = |text: &str| (dns::NOERROR, vec![(0, 0, 0, text.to_owned())]);
     dns::serve("127.0.0.1:53", move |name, _| match name {
         "_etcd-server._tcp.quorate.test" => (dns::NOERROR, records.clone()),
@@ -158,10 +158,10 @@ async fn needs_mount_srv_discovery_ignores_a_wildcard_search_domain() {
         _ if name.ends_with(".corp.test") => address("127.0.0.66"),
         _ => (dns::NXDOMAIN, Vec::new()),
     });
-    let running: Vec<Member> = plans.iter().map(Plan::spawn).collect();
+    let running: Vec<Member> = specs.iter().map(MemberSpec::spawn).collect();
     let found = wait_for_members(&running[1]).await;
     for (number, (name, urls)) in found.iter().enumerate() {
-        let url = format!("http://m{number}.quorate.test.:{}", plans[number].peer_port);
+        let url = format!("http://m{number}.quorate.test.:{}", specs[number].peer_port);
         assert_eq!((name, urls), (&format!("m{number}"), &vec![url]));
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http2::Code;
 use http2::client::Client;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, gofail};
 
@@ -36,12 +36,12 @@ async fn get(client: &Client, key: &str) -> Option<Bytes> {
     response.kvs.into_iter().next().map(|kv| kv.value)
 }
 
-/// Returns a plan whose failpoints are set over HTTP, and the address of that endpoint.
-pub fn with_failpoints(dir: &Path) -> (Plan, String) {
-    let mut plan = Plan::new(dir);
+/// Returns a spec whose failpoints are set over HTTP, and the address of that endpoint.
+pub fn with_failpoints(dir: &Path) -> (MemberSpec, String) {
+    let mut spec = MemberSpec::new(dir);
     let address = format!("127.0.0.1:{}", free_port());
-    plan.environment = vec![("GOFAIL_HTTP".into(), address.clone())];
-    (plan, address)
+    spec.environment = vec![("GOFAIL_HTTP".into(), address.clone())];
+    (spec, address)
 }
 
 /// Reads do not wait for a slow WAL sync, and do not see its write before it is durable.
@@ -49,8 +49,8 @@ pub fn with_failpoints(dir: &Path) -> (Plan, String) {
 async fn a_slow_sync_delays_writes_and_no_reads() {
     const SLOW: Duration = Duration::from_millis(1500);
     let dir = tempfile::tempdir().expect("a directory");
-    let (plan, failpoints) = with_failpoints(dir.path());
-    let member = plan.start();
+    let (spec, failpoints) = with_failpoints(dir.path());
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     call::<pb::PutResponse>(&client, PUT, &put("k", b"before".to_vec()))
         .await
@@ -86,9 +86,9 @@ async fn a_slow_commit_applies_backpressure() {
     const PUTS_PER_ROUND: usize = 500;
     const MAX_PUTS: usize = 40_000;
     let dir = tempfile::tempdir().expect("a directory");
-    let (plan, failpoints) = with_failpoints(dir.path());
+    let (spec, failpoints) = with_failpoints(dir.path());
     // The request timeout derives from the election timeout. This one is so long that no request times out.
-    let member = plan.with(&["--backend-batch-limit=100", "--election-timeout=50000"]).start();
+    let member = spec.with(&["--backend-batch-limit=100", "--election-timeout=50000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     gofail(&failpoints, "PUT", "/beforeCommit", "sleep(1500)");
     let mut puts = tokio::task::JoinSet::new();
@@ -166,13 +166,13 @@ async fn assert_acknowledged_keys(client: &Client, acknowledged: &[String], byte
 #[tokio::test]
 async fn a_failed_sync_is_fatal() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
+    let mut spec = MemberSpec::new(dir.path());
     // Startup uses some of the 60 successful syncs, so the failure hits one of the puts.
-    plan.environment = vec![(
+    spec.environment = vec![(
         "GOFAIL_FAILPOINTS".into(),
         r#"walBeforeSync=60*off->return("input/output error")"#.into(),
     )];
-    let mut member = plan.start();
+    let mut member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let acknowledged = put_until_error(&client, 100, 200).await;
     let status = member.wait_for_exit(Duration::from_secs(30));
@@ -187,8 +187,8 @@ async fn a_failed_sync_is_fatal() {
         "{fatal}"
     );
     assert!((10..60).contains(&acknowledged.len()), "{} acknowledged", acknowledged.len());
-    plan.environment.clear();
-    let member = plan.start();
+    spec.environment.clear();
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     assert_acknowledged_keys(&client, &acknowledged, 100).await;
     assert!(member.terminate().success());
@@ -198,8 +198,8 @@ async fn a_failed_sync_is_fatal() {
 #[tokio::test]
 async fn a_panic_aborts_the_process() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (mut plan, failpoints) = with_failpoints(dir.path());
-    let mut member = plan.start();
+    let (mut spec, failpoints) = with_failpoints(dir.path());
+    let mut member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let acknowledged = put_until_error(&client, 100, 20).await;
     gofail(&failpoints, "PUT", "/walBeforeSync", "panic");
@@ -211,8 +211,8 @@ async fn a_panic_aborts_the_process() {
         "{}",
         member.log_text()
     );
-    plan.environment.clear();
-    let member = plan.start();
+    spec.environment.clear();
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     assert_acknowledged_keys(&client, &acknowledged, 100).await;
     assert!(member.terminate().success());
@@ -247,11 +247,11 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     let mount = Mount::new(dir.path().join("disk"), "300m");
     let ballast = mount.0.join("ballast");
     std::fs::write(&ballast, vec![1; 190 << 20]).expect("ballast");
-    let mut plan = Plan::new(dir.path());
-    plan.data = mount.0.join("data");
+    let mut spec = MemberSpec::new(dir.path());
+    spec.data = mount.0.join("data");
     // Keeps the log off the full file system, so that the fatal error can be written.
-    plan.log = dir.path().join("member.log");
-    let mut member = plan.start();
+    spec.log = dir.path().join("member.log");
+    let mut member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let acknowledged = put_until_error(&client, VALUE, 400).await;
     let status = member.wait_for_exit(Duration::from_secs(30));
@@ -265,7 +265,7 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     assert!(fatal.contains("No space left on device"), "{fatal}");
     // Frees enough space for the next WAL segment or for database growth, whichever is needed first.
     std::fs::remove_file(&ballast).expect("ballast");
-    let member = plan.start();
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     assert_acknowledged_keys(&client, &acknowledged, VALUE).await;
     call::<pb::PutResponse>(&client, PUT, &put("again", vec![1]))
@@ -275,7 +275,7 @@ async fn needs_mount_a_full_file_system_loses_nothing() {
     assert!(
         status.success(),
         "{status}:\n{}",
-        std::fs::read_to_string(&plan.log).unwrap_or_default()
+        std::fs::read_to_string(&spec.log).unwrap_or_default()
     );
 }
 
@@ -335,13 +335,13 @@ async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
     for (interval, bytes, mount) in [("20s", 900_000, "disk"), ("1ms", 90_000, "disk"), ("20s", 900_000, "overlay")] {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = ThinDisk::new(dir.path());
-        let mut plan = Plan::new(dir.path()).with(&[&format!("--backend-batch-interval={interval}")]);
-        plan.data = dir.path().join(mount).join("data");
+        let mut spec = MemberSpec::new(dir.path()).with(&[&format!("--backend-batch-interval={interval}")]);
+        spec.data = dir.path().join(mount).join("data");
         if mount == "overlay" {
             disk.mount_overlay();
         }
-        plan.log = dir.path().join("member.log");
-        let mut member = plan.start();
+        spec.log = dir.path().join("member.log");
+        let mut member = spec.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         let mut acknowledged = put_until_error(&client, bytes, 3).await;
         disk.run("dd if=/dev/zero of=host/full bs=4k 2>/dev/null || true")
@@ -352,7 +352,7 @@ async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
         assert_eq!(member.wait_for_exit(Duration::from_secs(30)).code(), Some(1));
         disk.run("rm host/full").expect("makes room");
 
-        let member = plan.start();
+        let member = spec.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         assert_acknowledged_keys(&client, &acknowledged, bytes).await;
         for n in acknowledged.len()..acknowledged.len() + 20 {
@@ -367,7 +367,7 @@ async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
         if mount == "overlay" {
             disk.mount_overlay();
         }
-        let member = plan.start();
+        let member = spec.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         assert_acknowledged_keys(&client, &acknowledged, bytes).await;
         assert!(member.terminate().success());
@@ -379,12 +379,12 @@ async fn needs_loop_writes_after_a_failed_sync_survive_a_power_failure() {
 fn loose_data_directory_permissions_are_logged() {
     for (mode, is_logged) in [(None, false), (Some(0o700), false), (Some(0o755), true), (Some(0o710), true)] {
         let dir = tempfile::tempdir().expect("a directory");
-        let plan = Plan::new(dir.path());
+        let spec = MemberSpec::new(dir.path());
         if let Some(mode) = mode {
-            std::fs::create_dir(&plan.data).expect("a directory");
-            std::fs::set_permissions(&plan.data, Permissions::from_mode(mode)).expect("its permissions");
+            std::fs::create_dir(&spec.data).expect("a directory");
+            std::fs::set_permissions(&spec.data, Permissions::from_mode(mode)).expect("its permissions");
         }
-        let log = plan.start().log_text();
+        let log = spec.start().log_text();
         assert_eq!(log.contains("check file permission"), is_logged, "mode {mode:?}: {log}");
     }
 }

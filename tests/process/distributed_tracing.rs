@@ -10,7 +10,7 @@ use http2::{
 };
 use tokio::net::TcpListener;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::connect;
 
 /// A mock OTLP collector that stores the raw bytes of each export.
@@ -63,12 +63,12 @@ async fn only_requests_sampled_by_the_client_are_exported() {
     });
     let dir = tempfile::tempdir().unwrap();
     let tracing = format!("--distributed-tracing-address={address}");
-    let plan = Plan::new(dir.path()).with(&[
+    let spec = MemberSpec::new(dir.path()).with(&[
         "--enable-distributed-tracing",
         "--distributed-tracing-instance-id=first",
         &tracing,
     ]);
-    let member = tokio::task::spawn_blocking(move || plan.start()).await.unwrap();
+    let member = tokio::task::spawn_blocking(move || spec.start()).await.unwrap();
 
     let client = connect(&member.endpoint).await.unwrap();
     let range = |key: &'static str| {

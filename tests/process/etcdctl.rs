@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 
 use compat::protojson::base64_decode;
 use serde_json::Value;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
 /// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
@@ -102,7 +102,7 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
 /// Two separate members with the same lease ID and different TTLs show which one renews.
 fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [first, second] = dirs.each_ref().map(|dir| Plan::new(dir.path()).start());
+    let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).start());
     for (member, ttl) in [(&second, 600), (&first, 9)] {
         testkit::requests::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#))
             .unwrap();
@@ -174,7 +174,7 @@ fn keys_only_ranges_include_the_lease(member: &Member) {
 fn imports_missing_keys_and_overwrites_only_when_asked() {
     let dir = tempfile::tempdir().unwrap();
     let [backup, file] = ["backup", "before.db"].map(|name| dir.path().join(name).display().to_string());
-    let member = Plan::new(dir.path())
+    let member = MemberSpec::new(dir.path())
         .with(&["--max-txn-ops=4", &format!("--backup-to=file://{backup}")])
         .start();
     let run = |arguments: &[&str]| {
@@ -234,11 +234,11 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
 /// When `member replace` is interrupted after a step, running the same command again resumes it.
 fn replaces_a_member() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let old = Plan::new(dirs[0].path()).start();
-    let mut plan = Plan::new(dirs[1].path());
+    let old = MemberSpec::new(dirs[0].path()).start();
+    let mut spec = MemberSpec::new(dirs[1].path());
     let (peer, client) = (
-        format!("http://127.0.0.1:{}", plan.peer_port),
-        format!("http://127.0.0.1:{}", plan.client_port),
+        format!("http://127.0.0.1:{}", spec.peer_port),
+        format!("http://127.0.0.1:{}", spec.client_port),
     );
     let replace_arguments = ["member", "replace", "default", "--peer-urls", &peer];
     let planned = begin(&old, &[&replace_arguments[..], &["--dry-run"]].concat())
@@ -259,9 +259,9 @@ fn replaces_a_member() {
         .expect("the settings of the new member");
     waiting.kill().unwrap();
     waiting.wait().unwrap();
-    plan.arguments = Some(vec![
+    spec.arguments = Some(vec![
         "--name=default".to_owned(),
-        format!("--data-dir={}", plan.data.display()),
+        format!("--data-dir={}", spec.data.display()),
         format!("--listen-client-urls={client}"),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls={peer}"),
@@ -269,7 +269,7 @@ fn replaces_a_member() {
         format!("--initial-cluster={initial}"),
         "--initial-cluster-state=existing".to_owned(),
     ]);
-    let new = plan.spawn();
+    let new = spec.spawn();
     let run = |member: &Member, arguments: &[&str]| {
         let output = begin(member, arguments).wait_with_output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -329,22 +329,22 @@ fn prints_a_permission_range_as_typed(member: &Member) {
 
 /// Starts a member with the same IDs as the recorded one. IDs derive from the advertised URLs, not the listen URLs.
 fn start(step_dir: &std::path::Path, port: u64, flags: &Value) -> Member {
-    let mut plan = Plan::new(step_dir);
+    let mut spec = MemberSpec::new(step_dir);
     let peer_url = format!("http://127.0.0.1:{}", port + 1);
     let mut arguments = vec![
         "--name=m0".to_owned(),
-        format!("--data-dir={}", plan.data.display()),
-        format!("--listen-client-urls=http://127.0.0.1:{}", plan.client_port),
+        format!("--data-dir={}", spec.data.display()),
+        format!("--listen-client-urls=http://127.0.0.1:{}", spec.client_port),
         format!("--advertise-client-urls=http://127.0.0.1:{port}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{}", plan.peer_port),
+        format!("--listen-peer-urls=http://127.0.0.1:{}", spec.peer_port),
         format!("--initial-advertise-peer-urls={peer_url}"),
         format!("--initial-cluster=m0={peer_url}"),
         "--initial-cluster-token=golden".to_owned(),
         "--unsafe-no-fsync".to_owned(),
     ];
     arguments.extend(flags.as_array().unwrap().iter().map(|flag| flag.as_str().unwrap().to_owned()));
-    plan.arguments = Some(arguments);
-    plan.start()
+    spec.arguments = Some(arguments);
+    spec.start()
 }
 
 /// Runs one step, and returns how its exit status and output differ from the golden file.

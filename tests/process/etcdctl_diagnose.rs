@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use super::begin;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::http_post;
 
 /// Runs `etcdctl`. Returns its exit status and stdout, or stderr if stdout is empty.
@@ -24,7 +24,7 @@ pub fn json(member: &Member, arguments: &[&str]) -> Value {
 
 pub fn check() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Plan::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
     let file = |name: &str| dir.path().join(name).display().to_string();
     run(&member, &["put", "/\x1b[2J/key", "planted-value"]);
     a_bundle_gives_the_same_verdict_and_has_no_secrets(&member, &file("bundle"));

@@ -4,11 +4,11 @@ use serde_json::json;
 
 use super::begin;
 use super::diagnose::{json, run};
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 
 pub fn check() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let text = |line: &str| run(&member, &line.split(' ').collect::<Vec<_>>());
     for (line, status) in [
         ("quota set /a/", 128),
@@ -81,7 +81,7 @@ fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, sour
         assert_eq!(text(source, line).0, Some(0), "{line}");
     }
     let other = tempfile::tempdir().unwrap();
-    let standby = Plan::new(other.path()).start();
+    let standby = MemberSpec::new(other.path()).start();
     let is_copied = || text(&standby, "get --prefix /").1 == text(source, "get --prefix /").1;
     assert_eq!(text(&standby, &format!("snapshot import {file} --prefix=/")).0, Some(0));
     assert!(is_copied());

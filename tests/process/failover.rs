@@ -13,7 +13,7 @@ const VALUE_BYTES: u64 = 100_000;
 
 /// The sum of the series that begin with this text.
 fn metric(cluster: &Cluster, index: usize, series: &str) -> Option<u64> {
-    let body = http(&format!("127.0.0.1:{}", cluster.plans[index].client_port), "GET /metrics HTTP/1.1")?;
+    let body = http(&format!("127.0.0.1:{}", cluster.specs[index].client_port), "GET /metrics HTTP/1.1")?;
     let value = |line: &str| Some(line.strip_prefix(series)?.rsplit_once(' ')?.1.parse::<f64>().ok()? as u64);
     Some(body.lines().filter_map(value).sum())
 }

@@ -6,17 +6,17 @@ use std::process::{Command, Stdio};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
 
 use crate::disk::with_failpoints;
-use crate::tls::{mtls_plan, test_ca};
-use testkit::member::Plan;
+use crate::tls::{mtls_spec, test_ca};
+use testkit::member::MemberSpec;
 use testkit::requests::{gofail, http, http_post};
 use testkit::wait::wait_for_log;
 
 #[test]
 fn gomaxprocs_caps_the_workers() {
     let dir = tempfile::tempdir().unwrap();
-    let mut plan = Plan::new(dir.path());
-    plan.environment.push(("GOMAXPROCS".into(), "1".into()));
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.environment.push(("GOMAXPROCS".into(), "1".into()));
+    let member = spec.start();
     let threads = std::fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
     let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name.starts_with("net-")).count(), 1);
@@ -29,16 +29,16 @@ fn a_full_log_pipe_blocks_neither_the_member_nor_other_outputs() {
     mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).unwrap();
     let pipe = open(&path, OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).unwrap();
     while rustix::io::write(&pipe, &[0; 4096]).is_ok() {}
-    let plan = Plan::new(dir.path()).with(&[&format!("--log-outputs=stderr,{}", path.display())]);
-    assert!(plan.start().terminate().success());
-    assert!(std::fs::read_to_string(&plan.log).unwrap().contains("closed etcd server"));
+    let spec = MemberSpec::new(dir.path()).with(&[&format!("--log-outputs=stderr,{}", path.display())]);
+    assert!(spec.start().terminate().success());
+    assert!(std::fs::read_to_string(&spec.log).unwrap().contains("closed etcd server"));
 }
 
 #[tokio::test]
 async fn a_stalled_database_fails_readiness_but_not_liveness() {
     let dir = tempfile::tempdir().unwrap();
-    let (plan, failpoints) = with_failpoints(dir.path());
-    let member = plan.start();
+    let (spec, failpoints) = with_failpoints(dir.path());
+    let member = spec.start();
     gofail(&failpoints, "PUT", "/beforeCommit", "sleep(600000)");
     http_post(&member.endpoint, "/v3/kv/put", r#"{"key":"aw=="}"#).unwrap();
     wait_for_log(&member, "database disk is stalled", 1).await;
@@ -53,7 +53,7 @@ async fn a_stalled_database_fails_readiness_but_not_liveness() {
 #[ignore = "long"]
 async fn an_invalid_server_name_is_ignored_and_client_certificates_are_still_required() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), test_ca());
-    let member = mtls_plan(dir.path(), &ca).spawn();
+    let member = mtls_spec(dir.path(), &ca).spawn();
     wait_for_log(&member, "serving client traffic", 1).await;
     let is_served = |options: &str| {
         let mut command = Command::new("openssl");

@@ -14,7 +14,7 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use world::Rng;
 
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect};
 
 const WRITERS: usize = 32;
@@ -243,7 +243,7 @@ async fn every_acknowledged_write_survives() {
     let kills: u64 = std::env::var("QUORATE_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(8);
     let dir = tempfile::tempdir().expect("a directory");
     // Frequent snapshots, so that kills also interrupt snapshots and purges.
-    let plan = Plan::new(dir.path()).with(&["--snapshot-count=500"]);
+    let spec = MemberSpec::new(dir.path()).with(&["--snapshot-count=500"]);
     let (write_log, numbers) = (Arc::new(Mutex::new(WriteLog::default())), Arc::new(AtomicU64::new(1)));
     let seed = std::env::var("QUORATE_SEED")
         .ok()
@@ -252,7 +252,7 @@ async fn every_acknowledged_write_survives() {
     println!("QUORATE_SEED={seed}");
     let mut rng = world::os::SplitMix(seed);
     let mut head = 1;
-    let mut member = plan.start();
+    let mut member = spec.start();
     for round in 0..kills {
         let stop = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..WRITERS)
@@ -268,7 +268,7 @@ async fn every_acknowledged_write_survives() {
         for writer in writers {
             writer.await.expect("no writer panics");
         }
-        member = plan.start();
+        member = spec.start();
         // Reading the whole history each time would make 200 rounds quadratic.
         if round % 10 == 9 || round + 1 == kills {
             head = check(&member, &write_log, head).await;

@@ -16,7 +16,7 @@ async fn add_learner(cluster: &Cluster) -> Result<pb::MemberAddResponse, String>
 
 fn restart_with(cluster: &mut Cluster, index: usize, flag: &str) {
     drop(cluster.members[index].take());
-    cluster.plans[index].arguments.as_mut().unwrap().push(flag.to_owned());
+    cluster.specs[index].arguments.as_mut().unwrap().push(flag.to_owned());
     cluster.restart(index);
 }
 
@@ -58,7 +58,7 @@ async fn a_member_update_entry_keeps_the_learner_flag() {
     let _: pb::MemberUpdateResponse = cluster.call(0, "/etcdserverpb.Cluster/MemberUpdate", &request).await;
     cluster.members[0].take().unwrap().terminate();
     let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    let read = wal::read(&disk, &cluster.plans[0].data.join("member/wal"), &Default::default()).unwrap();
+    let read = wal::read(&disk, &cluster.specs[0].data.join("member/wal"), &Default::default()).unwrap();
     let mut texts = read.entries.iter().map(|entry| String::from_utf8_lossy(entry.data()));
     assert!(texts.any(|text| text.contains(&request.peer_ur_ls[0]) && text.contains(r#""isLearner":true"#)));
 }

@@ -5,18 +5,18 @@ use api::pb::etcdserverpb as pb;
 use client::{Client, Options, Watch};
 
 use testkit::cluster::Cluster;
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::http;
 
-fn client(plan: &Plan) -> Client {
+fn client(spec: &MemberSpec) -> Client {
     Client::new(Options {
-        endpoints: vec![format!("http://127.0.0.1:{}", plan.client_port).parse().unwrap()],
+        endpoints: vec![format!("http://127.0.0.1:{}", spec.client_port).parse().unwrap()],
         ..Options::default()
     })
 }
 
-fn raft_bytes_sent(plan: &Plan) -> f64 {
-    let metrics = http(&format!("127.0.0.1:{}", plan.client_port), "GET /metrics HTTP/1.0").unwrap();
+fn raft_bytes_sent(spec: &MemberSpec) -> f64 {
+    let metrics = http(&format!("127.0.0.1:{}", spec.client_port), "GET /metrics HTTP/1.0").unwrap();
     let lines = metrics
         .lines()
         .filter(|line| line.starts_with("etcd_network_peer_sent_bytes_total"));
@@ -30,11 +30,11 @@ async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
     let leader = cluster.leader().await;
-    let at_leader = client(&cluster.plans[leader]);
+    let at_leader = client(&cluster.specs[leader]);
     at_leader.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
-    for plan in &cluster.plans {
-        let before = raft_bytes_sent(&cluster.plans[leader]);
-        let (sender, mut responses) = client(plan).lease_keep_alive().await.unwrap();
+    for spec in &cluster.specs {
+        let before = raft_bytes_sent(&cluster.specs[leader]);
+        let (sender, mut responses) = client(spec).lease_keep_alive().await.unwrap();
         for n in 0..RENEWALS {
             sender.send(&pb::LeaseKeepAliveRequest { id: n % 2 }).await.unwrap();
         }
@@ -45,7 +45,7 @@ async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
         }
         assert_eq!(responses.message().await, Ok(None));
         // A confirmation is two heartbeats of about 40 bytes.
-        let each = (raft_bytes_sent(&cluster.plans[leader]) - before) / RENEWALS as f64;
+        let each = (raft_bytes_sent(&cluster.specs[leader]) - before) / RENEWALS as f64;
         assert!(each > 0.0 && each < 20.0, "{each} bytes per renewal");
     }
     [1, 2].into_iter().for_each(|offset| cluster.kill((leader + offset) % 3));
@@ -55,8 +55,8 @@ async fn renewals_of_one_stream_share_confirmations_and_fail_as_unavailable() {
 #[tokio::test]
 async fn every_kind_of_stream_reauthenticates() {
     let dir = tempfile::tempdir().unwrap();
-    let plan = Plan::new(dir.path()).with(&["--bcrypt-cost=4"]);
-    let (_member, client) = (plan.start(), client(&plan));
+    let spec = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]);
+    let (_member, client) = (spec.start(), client(&spec));
     client.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
     client
         .put(&pb::PutRequest {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
 
-use testkit::member::{Plan, etcd_binary};
+use testkit::member::{MemberSpec, etcd_binary};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, gofail, http};
 
@@ -35,7 +35,7 @@ fn prints_its_version() {
     assert_eq!(version, env!("CARGO_PKG_VERSION"));
 
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
     assert!(metrics.contains(&format!("quorate_build_info{{commit=\"{commit}\",version=\"{version}\"}} 1")));
 }
@@ -44,10 +44,10 @@ fn prints_its_version() {
 #[ignore = "long"]
 async fn a_restart_preserves_all_data() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path());
+    let spec = MemberSpec::new(dir.path());
     let mut hashes = Vec::new();
     for round in 0..3 {
-        let member = plan.start();
+        let member = spec.start();
         let client = connect(&member.endpoint).await.expect("a connection");
         let before: pb::HashKvResponse =
             call(&client, "/etcdserverpb.Maintenance/HashKV", &pb::HashKvRequest { revision: 0 })
@@ -82,8 +82,8 @@ async fn a_restart_preserves_all_data() {
 #[tokio::test]
 async fn replaying_a_long_wal_rejects_no_internal_proposal() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path()).with(&["--snapshot-count=100000", "--unsafe-no-fsync"]);
-    let member = plan.start();
+    let spec = MemberSpec::new(dir.path()).with(&["--snapshot-count=100000", "--unsafe-no-fsync"]);
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..50 {
@@ -100,7 +100,7 @@ async fn replaying_a_long_wal_rejects_no_internal_proposal() {
         writer.expect("no writer panics");
     }
     member.kill();
-    let member = plan.start();
+    let member = spec.start();
     let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
     assert!(
         metrics.contains("\netcd_server_proposals_failed_total 0\n"),
@@ -115,9 +115,9 @@ fn notifies_systemd_when_ready() {
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-    let mut plan = Plan::new(dir.path());
-    plan.shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
-    let member = plan.spawn();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
+    let member = spec.spawn();
     let mut message = [0; 256];
     let len = socket.recv(&mut message).expect("a message comes");
     assert_eq!(&message[..len], b"READY=1\n");
@@ -134,10 +134,10 @@ fn notifies_systemd_when_ready() {
 #[ignore = "long"]
 async fn a_full_disk_is_fatal_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
+    let mut spec = MemberSpec::new(dir.path());
     // Limits files to 80 MB (160 MB if the shell counts in KiB): enough for a WAL segment, but not for all the puts.
-    plan.shell = Some("trap '' XFSZ; ulimit -f 160000".into());
-    let mut member = plan.start();
+    spec.shell = Some("trap '' XFSZ; ulimit -f 160000".into());
+    let mut member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut acknowledged = Vec::new();
     for n in 0..400 {
@@ -151,8 +151,8 @@ async fn a_full_disk_is_fatal_and_loses_nothing() {
     assert!(!status.success(), "a full disk is a failure");
     assert!(acknowledged.len() > 20, "only {} puts before the disk was full", acknowledged.len());
     assert!(member.log_text().contains("\"level\":\"fatal\""), "{}", member.log_text());
-    plan.shell = None;
-    let member = plan.start();
+    spec.shell = None;
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     for (key, byte) in &acknowledged {
         let request = pb::RangeRequest {
@@ -174,9 +174,9 @@ async fn a_full_disk_is_fatal_and_loses_nothing() {
 #[tokio::test]
 async fn a_defragmentation_waits_for_the_compaction() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
-    plan.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeCommitBatch=sleep(300)".into())];
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeCommitBatch=sleep(300)".into())];
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut revision = 0;
     for _ in 0..20 {
@@ -199,9 +199,9 @@ async fn a_defragmentation_waits_for_the_compaction() {
 async fn the_health_check_waits_for_a_stalled_wal() {
     let dir = tempfile::tempdir().expect("a directory");
     let failpoints = format!("127.0.0.1:{}", free_port());
-    let mut plan = Plan::new(dir.path());
-    plan.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let syncs = || {
         let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
@@ -230,8 +230,8 @@ async fn the_health_check_waits_for_a_stalled_wal() {
 #[test]
 fn a_second_process_waits_for_the_database_lock() {
     let dir = tempfile::tempdir().expect("a directory");
-    let first = Plan::new(dir.path()).start();
-    let second = Plan::new(dir.path()).spawn();
+    let first = MemberSpec::new(dir.path()).start();
+    let second = MemberSpec::new(dir.path()).spawn();
     let holder = format!("process {} (etcd)", first.pid());
     let started = Instant::now();
     while !second.log_text().contains(&holder) {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use testkit::certificates::TestCa;
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, connect_over, http, http_post};
 use testkit::wait::until;
@@ -22,25 +22,25 @@ async fn unix_sockets_and_a_separate_http_port_serve_requests() {
     let ca = TestCa::new();
     ca.issue("server", &["localhost"], ServerAuth, 1);
     let socket = |name: &str| dir.path().join(name).display().to_string();
-    let mut plan = Plan::new(dir.path());
+    let mut spec = MemberSpec::new(dir.path());
     let grpc = free_port();
-    let peer = format!("http://127.0.0.1:{}", plan.peer_port);
-    plan.arguments = Some(vec![
-        format!("--data-dir={}", plan.data.display()),
+    let peer = format!("http://127.0.0.1:{}", spec.peer_port);
+    spec.arguments = Some(vec![
+        format!("--data-dir={}", spec.data.display()),
         format!(
             "--listen-client-urls=http://127.0.0.1:{grpc},unix://{},unixs://{}",
             socket("plain"),
             socket("tls")
         ),
         format!("--advertise-client-urls=http://127.0.0.1:{grpc}"),
-        format!("--listen-client-http-urls=http://127.0.0.1:{}", plan.client_port),
+        format!("--listen-client-http-urls=http://127.0.0.1:{}", spec.client_port),
         format!("--listen-peer-urls=unix://{}", socket("peer")),
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--initial-cluster=default={peer}"),
         format!("--cert-file={}", ca.path("server.pem")),
         format!("--key-file={}", ca.path("server.key")),
     ]);
-    let member = plan.start();
+    let member = spec.start();
 
     let put = pb::PutRequest {
         key: "k".into(),
@@ -88,7 +88,7 @@ async fn unix_sockets_and_a_separate_http_port_serve_requests() {
 #[test]
 fn half_closed_connections_get_a_response() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let post = |path: &str, body: &str| {
         let length = body.len();
         format!("POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
@@ -136,9 +136,9 @@ fn send_and_half_close(endpoint: &str, request: &str) -> String {
 fn silent_connections_are_evicted_at_the_limit() {
     const SLOTS: usize = 30;
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
-    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
+    let member = spec.start();
     let silent = |count: usize| -> Vec<TcpStream> {
         let connect = |_| TcpStream::connect(&member.endpoint).expect("a connection");
         (0..count).map(connect).collect()
@@ -166,9 +166,9 @@ fn probes_are_answered_while_clients_hold_every_connection() {
     const SLOTS: usize = 30;
     let dir = tempfile::tempdir().expect("a directory");
     let metrics = format!("127.0.0.1:{}", free_port());
-    let mut plan = Plan::new(dir.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
-    plan.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    spec.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
+    let member = spec.start();
     let leak = |endpoint: &str| {
         let mut connection = TcpStream::connect(endpoint).expect("a connection");
         connection
@@ -189,12 +189,12 @@ async fn one_port_serves_tls_and_plaintext_and_http_ports_reject_grpc() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = TestCa::new();
     ca.issue("server", &["localhost"], ServerAuth, 1);
-    let mut plan = Plan::new(dir.path());
+    let mut spec = MemberSpec::new(dir.path());
     let (grpc_address, http_address) =
-        (format!("127.0.0.1:{}", plan.client_port), format!("127.0.0.1:{}", free_port()));
-    let peer = format!("http://127.0.0.1:{}", plan.peer_port);
-    plan.arguments = Some(vec![
-        format!("--data-dir={}", plan.data.display()),
+        (format!("127.0.0.1:{}", spec.client_port), format!("127.0.0.1:{}", free_port()));
+    let peer = format!("http://127.0.0.1:{}", spec.peer_port);
+    spec.arguments = Some(vec![
+        format!("--data-dir={}", spec.data.display()),
         format!("--listen-client-urls=http://{grpc_address},https://{grpc_address}"),
         format!("--advertise-client-urls=http://{grpc_address}"),
         format!("--listen-client-http-urls=https://{http_address},http://{http_address}"),
@@ -204,7 +204,7 @@ async fn one_port_serves_tls_and_plaintext_and_http_ports_reject_grpc() {
         format!("--cert-file={}", ca.path("server.pem")),
         format!("--key-file={}", ca.path("server.key")),
     ]);
-    let member = plan.spawn();
+    let member = spec.spawn();
     let check = async || http(&http_address, "GET /health HTTP/1.1").ok_or("the port is not open yet");
     until(check, || member.log_text()).await;
 
@@ -240,16 +240,16 @@ async fn one_port_serves_tls_and_plaintext_and_http_ports_reject_grpc() {
 fn an_idle_member_deletes_its_socket_files_before_it_exits() {
     let dir = tempfile::tempdir().expect("a directory");
     let sockets = ["client", "peer"].map(|name| dir.path().join(name));
-    let mut plan = Plan::new(dir.path());
-    let client = format!("http://127.0.0.1:{}", plan.client_port);
-    plan.arguments = Some(vec![
-        format!("--data-dir={}", plan.data.display()),
+    let mut spec = MemberSpec::new(dir.path());
+    let client = format!("http://127.0.0.1:{}", spec.client_port);
+    spec.arguments = Some(vec![
+        format!("--data-dir={}", spec.data.display()),
         format!("--listen-client-urls={client},unix://{}", sockets[0].display()),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls=unix://{}", sockets[1].display()),
     ]);
     for _ in 0..10 {
-        let member = plan.start();
+        let member = spec.start();
         assert!(sockets.iter().all(|socket| socket.exists()));
         member.terminate();
         assert!(!sockets.iter().any(|socket| socket.exists()));

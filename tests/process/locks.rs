@@ -12,7 +12,7 @@ use http2::client::Client;
 use http2::{Encoded, Metadata};
 use prost::Message;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::{call, connect};
 use testkit::wait::until;
 
@@ -64,7 +64,7 @@ fn lock_request(lease: i64) -> LockRequest {
 #[tokio::test]
 async fn a_lock_passes_to_the_next_live_waiter() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     grant_leases(&client, &[0x21, 0x22, 0x23]).await;
     let held: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
@@ -97,7 +97,7 @@ async fn a_lock_passes_to_the_next_live_waiter() {
 #[tokio::test]
 async fn a_waiter_whose_lease_is_revoked_gets_no_lock() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     grant_leases(&client, &[0x21, 0x22]).await;
     let held: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
@@ -115,7 +115,7 @@ async fn a_waiter_whose_lease_is_revoked_gets_no_lock() {
 #[tokio::test]
 async fn an_observer_sees_each_elected_leader() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     grant_leases(&client, &[0x21, 0x22]).await;
     let name = Bytes::from_static(b"e");

@@ -8,7 +8,7 @@ use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use bytes::Bytes;
 
 use testkit::cluster::{Cluster, PUT, RANGE};
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::{call, connect, http};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
@@ -36,7 +36,7 @@ fn range_at(revision: i64) -> pb::RangeRequest {
 #[tokio::test]
 async fn periodic_compaction_removes_old_revisions() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--auto-compaction-retention=1s"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--auto-compaction-retention=1s"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     for _ in 0..3 {
         call::<pb::PutResponse>(&client, PUT, &put("k", vec![1])).await.expect("a put");
@@ -61,9 +61,9 @@ async fn periodic_compaction_removes_old_revisions() {
 async fn a_physical_compaction_outlasts_the_request_timeout() {
     let dir = tempfile::tempdir().expect("a directory");
     // The request timeout is 5 s plus two election timeouts.
-    let mut plan = Plan::new(dir.path()).with(&["--heartbeat-interval=10", "--election-timeout=100"]);
-    plan.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeSetFinishedCompact=sleep(6000)".into())];
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path()).with(&["--heartbeat-interval=10", "--election-timeout=100"]);
+    spec.environment = vec![("GOFAIL_FAILPOINTS".into(), "compactBeforeSetFinishedCompact=sleep(6000)".into())];
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     for _ in 0..3 {
         call::<pb::PutResponse>(&client, PUT, &put("k", vec![1])).await.expect("a put");
@@ -79,8 +79,8 @@ async fn a_physical_compaction_outlasts_the_request_timeout() {
 }
 
 /// Changes a value in the database of a stopped member, as a bad disk could.
-fn corrupt_database(plan: &Plan) {
-    let path = plan.data.join("member/snap/db");
+fn corrupt_database(spec: &MemberSpec) {
+    let path = spec.data.join("member/snap/db");
     let mut bytes = std::fs::read(&path).expect("the database can be read");
     let offsets: Vec<usize> = (0..bytes.len() - ORIGINAL_VALUE.len())
         .filter(|at| bytes[*at..].starts_with(ORIGINAL_VALUE.as_bytes()))
@@ -107,7 +107,7 @@ async fn with_a_corrupt_member(dir: &std::path::Path, flags: &[(&'static str, &s
         .await;
     let id = cluster.status(corrupt).await.header.expect("a header").member_id;
     cluster.kill(corrupt);
-    corrupt_database(&cluster.plans[corrupt]);
+    corrupt_database(&cluster.specs[corrupt]);
     (cluster, corrupt, id)
 }
 
@@ -131,7 +131,7 @@ async fn the_default_hash_check_reports_a_corrupt_member_and_stops_no_write() {
         assert!(started.elapsed() < WAIT_TIMEOUT, "no mismatch was counted");
         write_and_compact(&mut cluster).await;
         let leader = cluster.leader().await;
-        let endpoint = format!("127.0.0.1:{}", cluster.plans[leader].client_port);
+        let endpoint = format!("127.0.0.1:{}", cluster.specs[leader].client_port);
         // After the second one, an alarm for the first would have been applied.
         if crate::requests::metric(&endpoint, "quorate_hash_mismatches_total").expect("the counter") >= 2 {
             break leader;
@@ -165,15 +165,15 @@ async fn initial_and_periodic_checks_detect_a_corrupt_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut cluster, corrupt, id) = with_a_corrupt_member(dir.path(), &[("corrupt-check-time", "500ms")]).await;
     // The initial check fails the member's startup.
-    let environment = cluster.plans[corrupt].environment.clone();
+    let environment = cluster.specs[corrupt].environment.clone();
     let gates = ("ETCD_FEATURE_GATES".to_owned(), "InitialCorruptCheck=true".to_owned());
-    cluster.plans[corrupt].environment.push(gates);
-    let refused = cluster.plans[corrupt].spawn().wait_for_exit(WAIT_TIMEOUT);
+    cluster.specs[corrupt].environment.push(gates);
+    let refused = cluster.specs[corrupt].spawn().wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(refused.code(), Some(1));
     let log = cluster.log(corrupt);
     assert!(log.contains("found data inconsistency with peers"), "{log}");
     // The periodic check raises the CORRUPT alarm.
-    cluster.plans[corrupt].environment = environment;
+    cluster.specs[corrupt].environment = environment;
     cluster.restart(corrupt);
     let other = (corrupt + 1) % 3;
     wait_for_alarm(&cluster, other).await;
@@ -189,7 +189,7 @@ async fn wait_for_alarm(cluster: &Cluster, index: usize) {
 #[tokio::test]
 async fn a_full_member_raises_the_alarm() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--quota-backend-bytes=400000"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--quota-backend-bytes=400000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let started = Instant::now();
     let full = loop {
@@ -255,7 +255,7 @@ async fn a_lost_alarm_is_raised_again() {
         cluster.kill(index);
     }
     // No proposal can commit now, but the quota check is local.
-    let endpoint = format!("127.0.0.1:{}", cluster.plans[survivor].client_port);
+    let endpoint = format!("127.0.0.1:{}", cluster.specs[survivor].client_port);
     let client = connect(&endpoint).await.expect("a connection");
     let refused = tokio::spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("k", vec![0; 400_000])).await });
     let is_proposed = async || ensure(cluster.log(survivor).contains("raising alarm"), "no alarm is proposed");
@@ -273,7 +273,7 @@ async fn a_lost_alarm_is_raised_again() {
 #[ignore = "long"]
 async fn versions_follow_a_downgrade_and_its_cancellation() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let request = |action: DowngradeAction, version: &str| pb::DowngradeRequest {
         action: action as i32,
@@ -313,7 +313,7 @@ async fn wait_for_version(endpoint: &str, version: &str) {
 #[tokio::test]
 async fn member_add_limits_learners_and_warns_about_voters() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--max-learners=2"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--max-learners=2"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let add = |port: u16, is_learner| pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{port}")],

@@ -12,7 +12,7 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use server::metrics::is_idle;
 
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, exchange, gofail, http, http_post};
 use testkit::wait::{WAIT_TIMEOUT, until};
@@ -36,7 +36,7 @@ fn range(key: &str) -> pb::RangeRequest {
 
 /// A cluster that records which of its metrics have been nonzero.
 struct ScrapedCluster {
-    plans: Vec<Plan>,
+    specs: Vec<MemberSpec>,
     members: Vec<Option<Member>>,
     /// The address of each member's gofail endpoint.
     failpoints: Vec<String>,
@@ -48,7 +48,7 @@ struct ScrapedCluster {
 impl ScrapedCluster {
     fn start(dir: &Path) -> ScrapedCluster {
         let mut cluster = ScrapedCluster {
-            plans: Vec::new(),
+            specs: Vec::new(),
             members: Vec::new(),
             failpoints: Vec::new(),
             metrics_addresses: Vec::new(),
@@ -56,24 +56,24 @@ impl ScrapedCluster {
         };
         // The fourth joins later.
         for index in 0..4 {
-            let mut plan = Plan::new(dir);
-            plan.data = dir.join(format!("m{index}"));
-            plan.log = dir.join(format!("m{index}.log"));
+            let mut spec = MemberSpec::new(dir);
+            spec.data = dir.join(format!("m{index}"));
+            spec.log = dir.join(format!("m{index}.log"));
             let failpoints = format!("127.0.0.1:{}", free_port());
-            plan.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
-            cluster.plans.push(plan);
+            spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
+            cluster.specs.push(spec);
             cluster.failpoints.push(failpoints);
             cluster.metrics_addresses.push(format!("127.0.0.1:{}", free_port()));
         }
         for index in 0..3 {
             cluster.configure(index, 3, "new");
         }
-        cluster.members = (0..3).map(|index| Some(cluster.plans[index].spawn())).collect();
+        cluster.members = (0..3).map(|index| Some(cluster.specs[index].spawn())).collect();
         cluster
     }
 
     fn peer_url(&self, index: usize) -> String {
-        format!("http://127.0.0.1:{}", self.plans[index].peer_port)
+        format!("http://127.0.0.1:{}", self.specs[index].peer_port)
     }
 
     fn configure(&mut self, index: usize, members: usize, state: &str) {
@@ -91,11 +91,11 @@ impl ScrapedCluster {
             // Otherwise a membership change is rejected until the members have been connected for five seconds.
             "--strict-reconfig-check=false".to_owned(),
         ];
-        self.plans[index].extra.extend(flags);
+        self.specs[index].extra.extend(flags);
     }
 
     fn endpoint(&self, index: usize) -> String {
-        format!("127.0.0.1:{}", self.plans[index].client_port)
+        format!("127.0.0.1:{}", self.specs[index].client_port)
     }
 
     async fn client(&self, index: usize) -> Client {
@@ -103,7 +103,7 @@ impl ScrapedCluster {
     }
 
     fn log(&self, index: usize) -> String {
-        std::fs::read_to_string(&self.plans[index].log).unwrap_or_default()
+        std::fs::read_to_string(&self.specs[index].log).unwrap_or_default()
     }
 
     /// Makes a unary call to a member, and retries until it succeeds.
@@ -350,7 +350,7 @@ async fn fall_behind(
         let _: pb::PutResponse = cluster.call(leader, PUT, &put(&format!("away{number}"), 1_000_000)).await;
     }
     let goal = cluster.scrape(leader)["etcd_server_proposals_committed_total"];
-    cluster.members[lagging] = Some(cluster.plans[lagging].spawn());
+    cluster.members[lagging] = Some(cluster.specs[lagging].spawn());
     let started = Instant::now();
     while !condition(&cluster.scrape(leader)) {
         let applied = cluster.scrape(lagging).get("etcd_server_proposals_applied_total").copied();
@@ -379,12 +379,12 @@ async fn exercise_snapshots(cluster: &mut ScrapedCluster) {
             "X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: \
              {cluster_id}\r\nContent-Length: 9"
         );
-        let peer = format!("127.0.0.1:{}", cluster.plans[leader].peer_port);
+        let peer = format!("127.0.0.1:{}", cluster.specs[leader].peer_port);
         let response = exchange(&peer, &format!("POST {path} HTTP/1.1\r\n{headers}"), "no raft..").expect("a response");
         assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     }
     let slow_apply = ("GOFAIL_FAILPOINTS".into(), "applyBeforeOpenSnapshot=sleep(500)".into());
-    cluster.plans[lagging].environment.push(slow_apply);
+    cluster.specs[lagging].environment.push(slow_apply);
     let wanted = [
         "etcd_network_snapshot_send_inflights_total",
         "etcd_network_snapshot_receive_inflights_total",
@@ -396,7 +396,7 @@ async fn exercise_snapshots(cluster: &mut ScrapedCluster) {
         assert!(rounds < 20, "{missing} was never nonzero:\n{}", cluster.log(lagging));
         fall_behind(cluster, lagging, leader, |_| false).await;
     }
-    cluster.plans[lagging].environment.pop();
+    cluster.specs[lagging].environment.pop();
 }
 
 /// Promotes a learner before it has started, which fails, and again after it has caught up.
@@ -419,7 +419,7 @@ async fn exercise_promotion(cluster: &mut ScrapedCluster) {
     assert!(refused.message.contains("in sync with leader"), "{refused:?}");
     cluster.wait_for_metric(&[0, 1, 2], "etcd_server_learner_promote_failures").await;
     cluster.configure(3, 4, "existing");
-    cluster.members.push(Some(cluster.plans[3].start()));
+    cluster.members.push(Some(cluster.specs[3].start()));
     cluster.wait_for_metric(&[3], "etcd_server_is_learner").await;
     let _: pb::MemberPromoteResponse = cluster.call(leader, path, &promote).await;
     cluster

@@ -8,9 +8,9 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use testkit::certificates::TestCa;
 use testkit::cluster::{
     Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MOVE_LEADER, PUT, RANGE, configure,
-    flags, named_plan,
+    flags, named_spec,
 };
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 /// Writes through one member and reads through the others, while a follower crashes, the leader crashes, and the leader
@@ -108,17 +108,17 @@ async fn three_members_replicate_with_peer_auto_tls() {
 #[ignore = "long"]
 async fn a_learner_is_added_promoted_made_leader_and_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut first = named_plan(dir.path(), 0);
-    let url = |plan: &Plan| format!("http://127.0.0.1:{}", plan.peer_port);
+    let mut first = named_spec(dir.path(), 0);
+    let url = |spec: &MemberSpec| format!("http://127.0.0.1:{}", spec.peer_port);
     let first_flags = flags(0, &first, "http", &format!("m0={}", url(&first)), "new");
     configure(&mut first, dir.path(), 0, &first_flags, ConfigStyle::Equals);
-    let mut second = named_plan(dir.path(), 1);
+    let mut second = named_spec(dir.path(), 1);
     let initial = format!("m0={},m1={}", url(&first), url(&second));
     let second_flags = flags(1, &second, "http", &initial, "existing");
     configure(&mut second, dir.path(), 1, &second_flags, ConfigStyle::Separate);
     let mut cluster = Cluster {
         members: vec![Some(first.spawn()), None],
-        plans: vec![first, second],
+        specs: vec![first, second],
         tls: None,
     };
     cluster.put(0, "before", "1").await;
@@ -131,11 +131,11 @@ async fn a_learner_is_added_promoted_made_leader_and_removed() {
         .try_call::<pb::MemberAddResponse>(0, MEMBER_ADD, &add("nonsense".to_owned()))
         .await;
     assert!(refused.unwrap_err().contains("given member URLs are invalid"));
-    let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add(url(&cluster.plans[1]))).await;
+    let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add(url(&cluster.specs[1]))).await;
     let id = added.member.expect("the member").id;
     assert_eq!(added.members.len(), 2);
     let again = cluster
-        .try_call::<pb::MemberAddResponse>(0, MEMBER_ADD, &add(url(&cluster.plans[1])))
+        .try_call::<pb::MemberAddResponse>(0, MEMBER_ADD, &add(url(&cluster.specs[1])))
         .await;
     let again = again.unwrap_err();
     // A member ID derives from the peer URLs and the time in seconds, so a request in the same second gets the same ID.
@@ -189,7 +189,7 @@ async fn clients_leave_a_removed_member() {
     let mut cluster = Cluster::start(dir.path(), None);
     let leader = cluster.leader().await;
     let (departing, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let endpoint = |index: usize| format!("127.0.0.1:{}", cluster.plans[index].client_port);
+    let endpoint = |index: usize| format!("127.0.0.1:{}", cluster.specs[index].client_port);
     let client = client::Client::new(client::Options {
         endpoints: [departing, other].map(|index| endpoint(index).parse().unwrap()).into(),
         ..client::Options::default()
@@ -238,7 +238,7 @@ async fn no_write_fails_when_a_member_leaves() {
             others(leader).next().expect("a follower")
         };
         let remaining = others(departing).next().expect("another member");
-        let endpoint = |index: usize| format!("127.0.0.1:{}", cluster.plans[index].client_port).parse().unwrap();
+        let endpoint = |index: usize| format!("127.0.0.1:{}", cluster.specs[index].client_port).parse().unwrap();
         let endpoints: Vec<client::Endpoint> = [departing].into_iter().chain(others(departing)).map(endpoint).collect();
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let writers: Vec<_> = (0..WRITERS)
@@ -294,16 +294,16 @@ async fn no_write_fails_when_a_member_leaves() {
 #[tokio::test]
 async fn a_voter_joins_a_cluster_of_one() {
     let dir = tempfile::tempdir().unwrap();
-    let mut plans = [0, 1].map(|index| named_plan(dir.path(), index));
-    let urls = [0, 1].map(|index| format!("http://127.0.0.1:{}", plans[index].peer_port));
+    let mut specs = [0, 1].map(|index| named_spec(dir.path(), index));
+    let urls = [0, 1].map(|index| format!("http://127.0.0.1:{}", specs[index].peer_port));
     let initial = [format!("m0={}", urls[0]), format!("m0={},m1={}", urls[0], urls[1])];
     for (index, state) in ["new", "existing"].into_iter().enumerate() {
-        let flags = flags(index, &plans[index], "http", &initial[index], state);
-        configure(&mut plans[index], dir.path(), index, &flags, ConfigStyle::Equals);
+        let flags = flags(index, &specs[index], "http", &initial[index], state);
+        configure(&mut specs[index], dir.path(), index, &flags, ConfigStyle::Equals);
     }
     let mut cluster = Cluster {
-        members: vec![Some(plans[0].spawn()), None],
-        plans: plans.into(),
+        members: vec![Some(specs[0].spawn()), None],
+        specs: specs.into(),
         tls: None,
     };
     cluster.put(0, "before", "1").await;
@@ -329,8 +329,8 @@ async fn a_member_cannot_be_bootstrapped_twice() {
     cluster.put(0, "k", "v").await;
     cluster.leader().await;
     cluster.kill(2);
-    std::fs::remove_dir_all(&cluster.plans[2].data).expect("the directory is removed");
-    let mut again = cluster.plans[2].spawn();
+    std::fs::remove_dir_all(&cluster.specs[2].data).expect("the directory is removed");
+    let mut again = cluster.specs[2].spawn();
     assert_eq!(again.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     let log = cluster.log(2);
     assert!(log.contains("has already been bootstrapped"), "{log}");
@@ -362,7 +362,7 @@ async fn lease_requests_succeed_through_any_member() {
             .await;
         assert_eq!(none.ttl, -1);
         let renewed = testkit::requests::http_post(
-            &format!("127.0.0.1:{}", cluster.plans[index].client_port),
+            &format!("127.0.0.1:{}", cluster.specs[index].client_port),
             "/v3/lease/keepalive",
             &format!("{{\"ID\":\"{id}\"}}"),
         );

@@ -10,7 +10,7 @@ use http2::client::Client;
 use http2::{Encoded, Metadata};
 use prost::Message;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::{call, connect, http, http_post};
 
 fn put(key: &str) -> pb::PutRequest {
@@ -116,7 +116,7 @@ fn metric(text: &str, name: &str) -> f64 {
 #[tokio::test]
 async fn metrics_count_requests_exactly() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     send_counted_requests(&client).await;
     let endpoint = member.endpoint.clone();
@@ -188,7 +188,7 @@ async fn metrics_count_requests_exactly() {
 #[tokio::test]
 async fn slow_requests_are_logged() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--warning-unary-request-duration=1ns"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--warning-unary-request-duration=1ns"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let _: pb::PutResponse = call_ok(&client, "/etcdserverpb.KV/Put", &put("k")).await;
     let _: pb::RangeResponse = call_ok(&client, "/etcdserverpb.KV/Range", &range("k")).await;
@@ -214,9 +214,9 @@ async fn slow_requests_are_logged() {
 #[test]
 fn connections_beyond_the_limit_wait() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
-    plan.shell = Some("ulimit -n 152".into());
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.shell = Some("ulimit -n 152".into());
+    let member = spec.start();
     let open = || std::net::TcpStream::connect(&member.endpoint).expect("the kernel queues the connection");
     let receive = |stream: &mut std::net::TcpStream, wait: Duration| {
         stream.set_read_timeout(Some(wait)).expect("a timeout");
@@ -250,9 +250,9 @@ fn connections_beyond_the_limit_wait() {
 #[test]
 fn a_low_file_descriptor_limit_fails_startup() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut plan = Plan::new(dir.path());
-    plan.shell = Some("ulimit -n 150".into());
-    let mut member = plan.spawn();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.shell = Some("ulimit -n 150".into());
+    let mut member = spec.spawn();
     assert_eq!(member.wait_for_exit(Duration::from_secs(60)).code(), Some(1));
     assert!(
         member

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
 
-use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_plan};
-use testkit::member::Plan;
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, PUT, configure, flags, named_spec};
+use testkit::member::MemberSpec;
 use testkit::requests::is_healthy;
 use testkit::wait::{self, WAIT_TIMEOUT, ensure};
 
@@ -31,8 +31,8 @@ const MISTAKES: &[Mistake] = &[
         description: "a member comes back with a copy of another one's data directory",
         make: |cluster| {
             stop(cluster, &[0, 1]);
-            fs::remove_dir_all(&cluster.plans[1].data).unwrap();
-            copy(&cluster.plans[0].data, &cluster.plans[1].data);
+            fs::remove_dir_all(&cluster.specs[1].data).unwrap();
+            copy(&cluster.specs[0].data, &cluster.specs[1].data);
             cluster.restart(0);
             wait_until_healthy(cluster, 0);
             cluster.restart(1);
@@ -44,10 +44,10 @@ const MISTAKES: &[Mistake] = &[
         description: "two members come back with each other's data directories",
         make: |cluster| {
             stop(cluster, &[0, 1]);
-            let aside = cluster.plans[0].data.with_extension("aside");
-            fs::rename(&cluster.plans[0].data, &aside).unwrap();
-            fs::rename(&cluster.plans[1].data, &cluster.plans[0].data).unwrap();
-            fs::rename(&aside, &cluster.plans[1].data).unwrap();
+            let aside = cluster.specs[0].data.with_extension("aside");
+            fs::rename(&cluster.specs[0].data, &aside).unwrap();
+            fs::rename(&cluster.specs[1].data, &cluster.specs[0].data).unwrap();
+            fs::rename(&aside, &cluster.specs[1].data).unwrap();
             cluster.restart(0);
             cluster.restart(1);
         },
@@ -58,10 +58,10 @@ const MISTAKES: &[Mistake] = &[
         description: "a member comes back with the data directory of another cluster",
         make: |cluster| {
             stop(cluster, &[1]);
-            fs::remove_dir_all(&cluster.plans[1].data).unwrap();
-            let dir = cluster.plans[1].data.parent().unwrap();
-            let mut alone = named_plan(dir, 7);
-            alone.data.clone_from(&cluster.plans[1].data);
+            fs::remove_dir_all(&cluster.specs[1].data).unwrap();
+            let dir = cluster.specs[1].data.parent().unwrap();
+            let mut alone = named_spec(dir, 7);
+            alone.data.clone_from(&cluster.specs[1].data);
             drop(alone.start());
             cluster.restart(1);
         },
@@ -133,20 +133,20 @@ async fn the_cluster_survives_each_mistake() {
 #[tokio::test]
 async fn an_aliased_peer_url_is_logged_and_tolerated() {
     let dir = tempfile::tempdir().unwrap();
-    let mut plans: Vec<_> = (0..3).map(|index| named_plan(dir.path(), index)).collect();
-    let urls: Vec<String> = plans
+    let mut specs: Vec<_> = (0..3).map(|index| named_spec(dir.path(), index)).collect();
+    let urls: Vec<String> = specs
         .iter()
         .enumerate()
-        .map(|(index, plan)| format!("m{index}=http://127.0.0.1:{}", plan.peer_port))
+        .map(|(index, spec)| format!("m{index}=http://127.0.0.1:{}", spec.peer_port))
         .collect();
-    let initial = format!("{},m3=http://localhost:{}", urls.join(","), plans[0].peer_port);
-    for (index, plan) in plans.iter_mut().enumerate() {
-        let flags = flags(index, plan, "http", &initial, "new");
-        configure(plan, dir.path(), index, &flags, ConfigStyle::Equals);
+    let initial = format!("{},m3=http://localhost:{}", urls.join(","), specs[0].peer_port);
+    for (index, spec) in specs.iter_mut().enumerate() {
+        let flags = flags(index, spec, "http", &initial, "new");
+        configure(spec, dir.path(), index, &flags, ConfigStyle::Equals);
     }
     let mut cluster = Cluster {
-        members: plans.iter().map(|plan| Some(plan.spawn())).collect(),
-        plans,
+        members: specs.iter().map(|spec| Some(spec.spawn())).collect(),
+        specs,
         tls: None,
     };
     cluster.put(0, "k", "v").await;
@@ -161,17 +161,17 @@ async fn an_aliased_peer_url_is_logged_and_tolerated() {
 #[tokio::test]
 async fn member_add_rejects_an_address_in_use() {
     let dir = tempfile::tempdir().unwrap();
-    let mut plan = named_plan(dir.path(), 0);
-    let initial = format!("m0=http://127.0.0.1:{}", plan.peer_port);
-    let flags = flags(0, &plan, "http", &initial, "new");
-    configure(&mut plan, dir.path(), 0, &flags, ConfigStyle::Equals);
-    let other = Plan::new(&dir.path().join("other"));
+    let mut spec = named_spec(dir.path(), 0);
+    let initial = format!("m0=http://127.0.0.1:{}", spec.peer_port);
+    let flags = flags(0, &spec, "http", &initial, "new");
+    configure(&mut spec, dir.path(), 0, &flags, ConfigStyle::Equals);
+    let other = MemberSpec::new(&dir.path().join("other"));
     fs::create_dir(dir.path().join("other")).unwrap();
     let _other = other.start();
-    let taken = [plan.peer_port, plan.client_port, other.peer_port];
+    let taken = [spec.peer_port, spec.client_port, other.peer_port];
     let cluster = Cluster {
-        members: vec![Some(plan.spawn())],
-        plans: vec![plan],
+        members: vec![Some(spec.spawn())],
+        specs: vec![spec],
         tls: None,
     };
     cluster.put(0, "k", "v").await;
@@ -200,11 +200,11 @@ async fn force_new_cluster_causes_no_split_brain() {
     stop(&mut cluster, &[0]);
     cluster.put(1, "between", "1").await;
     stop(&mut cluster, &[1]);
-    let original_arguments = cluster.plans[0].arguments.clone();
+    let original_arguments = cluster.specs[0].arguments.clone();
     force_new_cluster(&mut cluster, 0, 1);
     wait_until_healthy(&cluster, 0);
     stop(&mut cluster, &[0]);
-    cluster.plans[0].arguments = original_arguments;
+    cluster.specs[0].arguments = original_arguments;
     cluster.restart(0);
     wait_until_healthy(&cluster, 0);
     cluster.restart(1);
@@ -228,14 +228,14 @@ fn stop(cluster: &mut Cluster, indexes: &[usize]) {
 
 /// Restarts a stopped member with `--force-new-cluster`, repeated `times` times.
 fn force_new_cluster(cluster: &mut Cluster, index: usize, times: usize) {
-    let arguments = cluster.plans[index].arguments.as_mut().expect("flags");
+    let arguments = cluster.specs[index].arguments.as_mut().expect("flags");
     arguments.extend(std::iter::repeat_n("--force-new-cluster".to_owned(), times));
     cluster.restart(index);
 }
 
 fn wait_until_healthy(cluster: &Cluster, index: usize) {
     let started = Instant::now();
-    let endpoint = format!("127.0.0.1:{}", cluster.plans[index].client_port);
+    let endpoint = format!("127.0.0.1:{}", cluster.specs[index].client_port);
     while !is_healthy(&endpoint) {
         assert!(started.elapsed() < WAIT_TIMEOUT, "{}", cluster.log(index));
         std::thread::sleep(Duration::from_millis(10));

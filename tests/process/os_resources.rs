@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 #[tokio::test]
 async fn sharing_a_port_requires_socket_reuse_port() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path());
-    let address = format!("127.0.0.1:{}", plan.client_port);
+    let spec = MemberSpec::new(dir.path());
+    let address = format!("127.0.0.1:{}", spec.client_port);
     let _other = server::accept::Listener::tcp(&address, true, &[]).expect("the port is free");
-    let refused = plan.spawn().wait_for_exit(WAIT_TIMEOUT);
+    let refused = spec.spawn().wait_for_exit(WAIT_TIMEOUT);
     assert!(!refused.success(), "the port is taken");
-    let member = plan.with(&["--socket-reuse-port"]).spawn();
+    let member = spec.with(&["--socket-reuse-port"]).spawn();
     let ready = async || ensure(member.log_text().contains("ready to serve client requests"), "not ready");
     until(ready, || member.log_text()).await;
 }
@@ -22,8 +22,8 @@ async fn sharing_a_port_requires_socket_reuse_port() {
 #[test]
 fn mlock_locks_memory_or_fails_startup() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path()).with(&["--memory-mlock"]);
-    let mut member = plan.spawn();
+    let spec = MemberSpec::new(dir.path()).with(&["--memory-mlock"]);
+    let mut member = spec.spawn();
     let started = std::time::Instant::now();
     while !member.log_text().contains("ready to serve client requests") {
         if member.log_text().contains("cannot lock memory") {
@@ -49,7 +49,7 @@ fn a_log_file_is_rotated() {
     std::fs::write(&log, vec![b'x'; (1 << 20) - 10]).expect("the file is written");
     let outputs = format!("--log-outputs={}", log.display());
     let json = r#"--log-rotation-config-json={"maxsize": 1, "compress": true}"#;
-    let member = Plan::new(dir.path()).with(&["--enable-log-rotation", &outputs, json]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--enable-log-rotation", &outputs, json]).start();
     let text = std::fs::read_to_string(&log).expect("there is a new file");
     assert!(text.starts_with('{') && text.contains("starting an etcd server"), "{text}");
     let names = || {

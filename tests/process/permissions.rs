@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::auth::{call_json, enable_auth, error_message, login};
 use testkit::certificates::TestCa;
 use testkit::cluster::Cluster;
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::{connect, exchange};
 
 /// `a1` in base64.
@@ -68,7 +68,7 @@ async fn call_ok(client: &Client, method: &str, request: Value, token: &str) {
 #[tokio::test]
 async fn a_watch_is_cancelled_when_its_permission_is_revoked() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--bcrypt-cost=4"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let mut anonymous = WatchStream::create(&client, None).await;
     enable_auth(&client).await;
@@ -125,15 +125,15 @@ async fn a_watch_is_cancelled_when_its_permission_is_revoked() {
 #[tokio::test]
 async fn only_root_promotes_at_the_peer_port() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path()).with(&["--bcrypt-cost=4"]);
-    let member = plan.start();
+    let spec = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]);
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
     let added = call_json(&client, "Cluster/MemberAdd", &learner, None).await;
     let id = added["member"]["ID"].as_str().unwrap_or_else(|| panic!("{added}")).to_owned();
     enable_auth(&client).await;
     let root = login(&client).await;
-    let peers = format!("127.0.0.1:{}", plan.peer_port);
+    let peers = format!("127.0.0.1:{}", spec.peer_port);
     let promote = |token: &str| {
         let token = if token.is_empty() {
             String::new()

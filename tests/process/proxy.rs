@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::auth::{call_json, enable_auth, error_message, login};
 use crate::tls;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, http};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
@@ -25,19 +25,19 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
-/// A plan for the subcommand `name`, with one unreachable endpoint and that of `member`.
-fn proxy_plan(dir: &Path, member: &Member, name: &str, arguments: &[&str]) -> Plan {
-    let mut plan = Plan::new(dir);
-    plan.log = dir.join(format!("{name}.log"));
+/// A spec for the subcommand `name`, with one unreachable endpoint and that of `member`.
+fn proxy_spec(dir: &Path, member: &Member, name: &str, arguments: &[&str]) -> MemberSpec {
+    let mut spec = MemberSpec::new(dir);
+    spec.log = dir.join(format!("{name}.log"));
     let mut all = vec![
         name.to_owned(),
         "start".to_owned(),
-        format!("--listen-addr=127.0.0.1:{}", plan.client_port),
+        format!("--listen-addr=127.0.0.1:{}", spec.client_port),
         format!("--endpoints=127.0.0.1:{},{}", free_port(), member.endpoint),
     ];
     all.extend(arguments.iter().map(|argument| (*argument).to_owned()));
-    plan.arguments = Some(all);
-    plan
+    spec.arguments = Some(all);
+    spec
 }
 
 fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
@@ -68,16 +68,16 @@ fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
 #[tokio::test]
 async fn the_gateway_forwards_and_reactivates_endpoints() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path());
-    let member = plan.start();
-    let gateway = proxy_plan(dir.path(), &member, "gateway", &["--retry-delay=50ms"]).start();
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let gateway = proxy_spec(dir.path(), &member, "gateway", &["--retry-delay=50ms"]).start();
     let client = connect(&gateway.endpoint).await.expect("a connection");
     let _: pb::PutResponse = call(&client, PUT, &put("k", "v")).await.expect("a put");
     assert_eq!(get(&client, "k", false).await, [("k".into(), "v".into())]);
 
     member.kill();
     assert!(http(&gateway.endpoint, "GET /health HTTP/1.1").is_none_or(|response| response.is_empty()));
-    let _member = plan.start();
+    let _member = spec.start();
     let health = || http(&gateway.endpoint, "GET /health HTTP/1.1").unwrap_or_default();
     until(
         async || ensure(health().contains("true"), "the member is not found again"),
@@ -139,9 +139,9 @@ impl WatchStream {
 #[tokio::test]
 async fn the_proxy_caches_reads_and_coalesces_watches() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path());
-    let member = plan.start();
-    let proxy = proxy_plan(dir.path(), &member, "grpc-proxy", &["--enable-pprof"]).start();
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--enable-pprof"]).start();
     let client = connect(&proxy.endpoint).await.expect("a connection");
 
     // Serializable reads are cached until the next write through the proxy.
@@ -172,7 +172,7 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
 
     // The watches survive a restart of the member.
     drop(member);
-    let _member = plan.start();
+    let _member = spec.start();
     let request = put("k", "4");
     let started = Instant::now();
     while call::<pb::PutResponse>(&client, PUT, &request).await.is_err() {
@@ -217,14 +217,14 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
 #[tokio::test]
 async fn clients_see_only_their_namespace() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
-    let mut plan = proxy_plan(dir.path(), &member, "grpc-proxy", &["--namespace=ns/"]);
-    let own = format!("127.0.0.1:{}", plan.client_port);
-    plan.arguments
+    let member = MemberSpec::new(dir.path()).start();
+    let mut spec = proxy_spec(dir.path(), &member, "grpc-proxy", &["--namespace=ns/"]);
+    let own = format!("127.0.0.1:{}", spec.client_port);
+    spec.arguments
         .as_mut()
         .expect("arguments")
         .push(format!("--advertise-client-url={own}"));
-    let proxy = plan.start();
+    let proxy = spec.start();
     let (outside, inside) = (
         connect(&member.endpoint).await.expect("a connection"),
         connect(&own).await.expect("a connection"),
@@ -265,9 +265,9 @@ async fn the_proxy_forwards_tokens_but_not_certificate_identities() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = tls::test_ca();
     ca.issue("nameless", &["nameless.example"], ExtendedKeyUsagePurpose::ClientAuth, 0xcd);
-    let mut plan = tls::mtls_plan(dir.path(), &ca);
-    plan.extra.push("--bcrypt-cost=4".into());
-    let member = tls::start(&plan, &ca).await;
+    let mut spec = tls::mtls_spec(dir.path(), &ca);
+    spec.extra.push("--bcrypt-cost=4".into());
+    let member = tls::start(&spec, &ca).await;
     let with = |certificate: &str| {
         let mut files = vec![
             "--trusted-ca-file=ca.pem",
@@ -282,7 +282,7 @@ async fn the_proxy_forwards_tokens_but_not_certificate_identities() {
             format!("{flag}={}", ca.path(file))
         });
         let full: Vec<String> = full.collect();
-        proxy_plan(
+        proxy_spec(
             dir.path(),
             &member,
             "grpc-proxy",
@@ -360,8 +360,8 @@ async fn the_proxy_forwards_tokens_but_not_certificate_identities() {
 #[tokio::test]
 async fn leased_keys_are_read_locally_until_another_proxy_writes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
-    let proxy = || proxy_plan(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=owners/"]).start();
+    let member = MemberSpec::new(dir.path()).start();
+    let proxy = || proxy_spec(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=owners/"]).start();
     let (first, second) = (proxy(), proxy());
     let connected = async |endpoint: &str| connect(endpoint).await.expect("a connection");
     let (direct, a, b) = (

@@ -10,7 +10,7 @@ use testkit::cluster::{Cluster, PUT, RANGE};
 use testkit::wait::WAIT_TIMEOUT;
 
 fn client(cluster: &Cluster, index: usize, require_leader: bool) -> Client {
-    let endpoint = format!("http://127.0.0.1:{}", cluster.plans[index].client_port);
+    let endpoint = format!("http://127.0.0.1:{}", cluster.specs[index].client_port);
     Client::new(Options {
         endpoints: vec![endpoint.parse().expect("an endpoint")],
         max_retries: 0,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::requests::{DELETE, GRANT, REVOKE, TXN, delete, metric, put, send, txn_with_false_compare};
 use crate::{auth, tls};
 use testkit::cluster::{Cluster, PUT};
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::requests::{connect, http_post};
 use testkit::wait::wait_for_log;
 
@@ -25,7 +25,7 @@ fn settings(quotas: Value) -> pb::PutRequest {
 #[tokio::test]
 async fn every_write_path_is_limited_and_deletes_free_quota() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();
     send(&client, "", PUT, &put("/a/1", "")).await.unwrap();
     let quotas = json!([{"prefix": "/a/", "keys": 1}, {"prefix": "/w/", "bytes": 1, "warn": true}]);
@@ -92,7 +92,7 @@ async fn every_write_path_is_limited_and_deletes_free_quota() {
 async fn only_root_changes_the_quotas() {
     let dir = tempfile::tempdir().unwrap();
     let ca = tls::test_ca();
-    let member = tls::start(&tls::mtls_plan(dir.path(), &ca).with(&["--bcrypt-cost=4"]), &ca).await;
+    let member = tls::start(&tls::mtls_spec(dir.path(), &ca).with(&["--bcrypt-cost=4"]), &ca).await;
     let alice = tls::grpc(&member.endpoint, ca.client(Some("alice"))).await.unwrap();
     auth::enable_auth(&alice).await;
     let root = auth::login(&alice).await;

@@ -9,7 +9,7 @@ use http2::{Code, Encoded, Metadata};
 use prost::Message;
 use world::Rng;
 
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, gofail};
 
@@ -28,7 +28,7 @@ fn put(key: &str, value: usize) -> pb::PutRequest {
 #[tokio::test]
 async fn oversized_requests_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     // The limit of 1.5 MiB applies to the proposal: the request plus its header.
     let max_len = (0..100)
@@ -68,7 +68,7 @@ async fn oversized_requests_are_rejected() {
 #[tokio::test]
 async fn a_transaction_is_limited_to_128_operations() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let txn = |count: usize| {
         let op = |n: usize| pb::RequestOp {
@@ -93,7 +93,7 @@ async fn a_transaction_is_limited_to_128_operations() {
 #[tokio::test]
 async fn transaction_nesting_is_limited() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).with(&["--max-txn-ops=1000000"]).start();
+    let member = MemberSpec::new(dir.path()).with(&["--max-txn-ops=1000000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let wrap = |request| pb::TxnRequest {
         success: vec![pb::RequestOp { request: Some(request) }],
@@ -124,7 +124,7 @@ async fn transaction_nesting_is_limited() {
 async fn one_stream_serves_ten_thousand_watchers() {
     const WATCHERS: usize = 10_000;
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let (requests, mut responses) = client
         .stream("/etcdserverpb.Watch/Watch", &Metadata::new(), None)
@@ -168,7 +168,7 @@ async fn one_stream_serves_ten_thousand_watchers() {
 #[tokio::test]
 async fn malformed_input_does_not_crash_the_member() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let endpoint = member.endpoint.clone();
     let sent = tokio::task::spawn_blocking(move || {
         let mut rng = world::os::SplitMix(7);
@@ -215,9 +215,9 @@ async fn malformed_input_does_not_crash_the_member() {
 async fn an_overloaded_member_accepts_lease_revocations() {
     let dir = tempfile::tempdir().expect("a directory");
     let failpoints = format!("127.0.0.1:{}", free_port());
-    let mut plan = Plan::new(dir.path()).with(&["--feature-gates=PriorityRequest=true"]);
-    plan.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
-    let member = plan.start();
+    let mut spec = MemberSpec::new(dir.path()).with(&["--feature-gates=PriorityRequest=true"]);
+    spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
+    let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
     call::<pb::LeaseGrantResponse>(&client, "/etcdserverpb.Lease/LeaseGrant", &grant)

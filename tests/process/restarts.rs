@@ -1,7 +1,7 @@
 //! Restarts after a clean shutdown, and after missing more entries than the leader keeps in memory.
 
 use testkit::cluster::Cluster;
-use testkit::member::Plan;
+use testkit::member::MemberSpec;
 
 const CLEAN_SHUTDOWN_MESSAGE: &str = "the last shutdown was clean";
 
@@ -9,9 +9,9 @@ const CLEAN_SHUTDOWN_MESSAGE: &str = "the last shutdown was clean";
 fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
     let dir = tempfile::tempdir().expect("a directory");
     let start = |flags: &[&str]| {
-        let plan = Plan::new(dir.path()).with(flags);
-        let _ = std::fs::remove_file(&plan.log);
-        let member = plan.start();
+        let spec = MemberSpec::new(dir.path()).with(flags);
+        let _ = std::fs::remove_file(&spec.log);
+        let member = spec.start();
         let is_warm = member.log_text().contains(CLEAN_SHUTDOWN_MESSAGE);
         (member, is_warm)
     };
@@ -37,7 +37,7 @@ async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
         }
         if is_wal_lost {
             // The leader keeps appending through its open file descriptor.
-            let wal = cluster.plans[leader].data.join("member/wal");
+            let wal = cluster.specs[leader].data.join("member/wal");
             std::fs::remove_file(wal.join("0000000000000000-0000000000000000.wal")).expect("the only segment");
         }
         cluster.restart(follower);

@@ -11,7 +11,7 @@ use prost::Message as _;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::websocket;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect, exchange};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -149,7 +149,7 @@ fn range_of_all_keys() -> pb::RangeRequest {
 async fn unread_responses_use_bounded_memory_and_arrive_intact() {
     const CLIENTS: usize = 40;
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     fill(&member, 10, 1_400_000).await;
     let before = proc_status(&member, "VmRSS");
     let mut raw_clients = Vec::new();
@@ -190,7 +190,7 @@ async fn unread_responses_use_bounded_memory_and_arrive_intact() {
 #[tokio::test]
 async fn a_compaction_does_not_break_responses_in_progress() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     fill(&member, 10, 1_400_000).await;
     let begin = |_| {
         let mut raw_client = RawClient::connect(&member, 30_000);
@@ -230,7 +230,7 @@ fn decode_chunked(response: &str) -> String {
 async fn unread_range_streams_hold_no_thread() {
     const STREAMS: usize = 600;
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     fill(&member, 400, 1000).await;
     let before = proc_status(&member, "Threads");
     let mut raw_client = RawClient::connect(&member, 0);
@@ -262,7 +262,7 @@ async fn unread_websockets_use_bounded_memory() {
     const CLIENTS: usize = 20;
     const CHANGES: usize = 50;
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let mut sockets = Vec::new();
     for _ in 0..CLIENTS {
         let stream = tokio::net::TcpStream::connect(&member.endpoint).await.expect("a connection");

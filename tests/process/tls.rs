@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::client::TlsStream;
 
 use testkit::certificates::TestCa;
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect_over};
 use testkit::wait::wait_for_log;
 
@@ -26,21 +26,21 @@ pub fn test_ca() -> TestCa {
     ca
 }
 
-/// A plan that serves clients over HTTPS with the `server` certificate.
-fn https_plan(dir: &std::path::Path, ca: &TestCa) -> Plan {
-    let mut plan = Plan::new(dir);
-    plan.client_scheme = "https";
+/// A spec that serves clients over HTTPS with the `server` certificate.
+fn https_spec(dir: &std::path::Path, ca: &TestCa) -> MemberSpec {
+    let mut spec = MemberSpec::new(dir);
+    spec.client_scheme = "https";
     let file = |flag: &str, name: &str| format!("--{flag}={}", ca.path(name));
-    plan.extra = vec![file("cert-file", "server.pem"), file("key-file", "server.key")];
-    plan
+    spec.extra = vec![file("cert-file", "server.pem"), file("key-file", "server.key")];
+    spec
 }
 
-/// A plan that also requires client certificates.
-pub fn mtls_plan(dir: &std::path::Path, ca: &TestCa) -> Plan {
-    let mut plan = https_plan(dir, ca);
-    plan.extra.push(format!("--trusted-ca-file={}", ca.path("ca.pem")));
-    plan.extra.push("--client-cert-auth".into());
-    plan
+/// A spec that also requires client certificates.
+pub fn mtls_spec(dir: &std::path::Path, ca: &TestCa) -> MemberSpec {
+    let mut spec = https_spec(dir, ca);
+    spec.extra.push(format!("--trusted-ca-file={}", ca.path("ca.pem")));
+    spec.extra.push("--client-cert-auth".into());
+    spec
 }
 
 pub async fn handshake(
@@ -108,8 +108,8 @@ async fn wait_for_rejection(member: &Member, count: usize) -> String {
 }
 
 /// Starts a member, and checks that alice can write the key `k`.
-pub async fn start(plan: &Plan, ca: &TestCa) -> Member {
-    let member = plan.spawn();
+pub async fn start(spec: &MemberSpec, ca: &TestCa) -> Member {
+    let member = spec.spawn();
     wait_for_log(&member, "serving client traffic", 1).await;
     assert!(
         put_by_grpc(&member.endpoint, ca.client(Some("alice"))).await,
@@ -123,7 +123,7 @@ pub async fn start(plan: &Plan, ca: &TestCa) -> Member {
 async fn only_trusted_client_certificates_are_accepted() {
     let dir = tempfile::tempdir().expect("a directory");
     let (ca, other) = (test_ca(), test_ca());
-    let member = start(&mtls_plan(dir.path(), &ca), &ca).await;
+    let member = start(&mtls_spec(dir.path(), &ca), &ca).await;
     let response = put_by_gateway(&member.endpoint, ca.client(Some("alice")))
         .await
         .expect("a response");
@@ -151,12 +151,12 @@ async fn only_trusted_client_certificates_are_accepted() {
 async fn certificates_and_crls_are_reloaded_without_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = test_ca();
-    let mut plan = mtls_plan(dir.path(), &ca);
+    let mut spec = mtls_spec(dir.path(), &ca);
     ca.revoke("revoked.pem", 0xaa);
-    plan.extra.push(format!("--client-crl-file={}", ca.path("revoked.pem")));
-    plan.extra.push("--client-cert-allowed-hostname=alice.example".into());
+    spec.extra.push(format!("--client-crl-file={}", ca.path("revoked.pem")));
+    spec.extra.push("--client-cert-allowed-hostname=alice.example".into());
     ca.issue("bob", &["bob.example"], ClientAuth, 0xac);
-    let member = start(&plan, &ca).await;
+    let member = start(&spec, &ca).await;
     assert!(
         !put_by_grpc(&member.endpoint, ca.client(Some("bob"))).await,
         "bob's name is not allowed"
@@ -185,11 +185,11 @@ async fn certificates_and_crls_are_reloaded_without_a_restart() {
 async fn auto_tls_serves_a_self_signed_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = TestCa::new();
-    let mut plan = Plan::new(dir.path()).with(&["--auto-tls"]);
-    plan.client_scheme = "https";
-    let file = plan.data.join("fixtures/client/cert.pem").to_string_lossy().into_owned();
+    let mut spec = MemberSpec::new(dir.path()).with(&["--auto-tls"]);
+    spec.client_scheme = "https";
+    let file = spec.data.join("fixtures/client/cert.pem").to_string_lossy().into_owned();
     for round in 0..2 {
-        let member = plan.spawn();
+        let member = spec.spawn();
         // Each start appends to the log.
         wait_for_log(&member, "serving client traffic", round + 1).await;
         let config = ca.client_with_root(&file, None);

@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use crate::auth::call_json;
 use crate::tls::{handshake, test_ca};
-use testkit::member::{Member, Plan};
+use testkit::member::{Member, MemberSpec};
 use testkit::requests::{connect, http};
 use testkit::wait::{ensure, until};
 
@@ -81,7 +81,7 @@ fn watch(key: &str) -> Value {
 #[tokio::test]
 async fn an_authenticated_watch_runs_until_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     let root = json!({"name": "root", "password": "secret"});
     call_json(&client, "Auth/UserAdd", &root, None).await;
@@ -127,14 +127,14 @@ async fn an_authenticated_watch_runs_until_shutdown() {
 #[tokio::test]
 async fn unary_and_streaming_calls_succeed() {
     let dir = tempfile::tempdir().expect("a directory");
-    let plan = Plan::new(dir.path());
+    let spec = MemberSpec::new(dir.path());
     let file = dir.path().join("socket");
     let listen_flag = format!(
         "--listen-client-urls=http://127.0.0.1:{},unix://{}",
-        plan.client_port,
+        spec.client_port,
         file.display()
     );
-    let member = plan.with(&[&listen_flag]).start();
+    let member = spec.with(&[&listen_flag]).start();
 
     // Unary calls.
     let stream = UnixStream::connect(&file).await.expect("a connection");
@@ -191,7 +191,7 @@ async fn unary_and_streaming_calls_succeed() {
 #[tokio::test]
 async fn a_disconnect_cancels_the_watch() {
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let watchers = || {
         let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
         let line = metrics
@@ -223,15 +223,15 @@ async fn a_disconnect_cancels_the_watch() {
 async fn invalid_handshakes_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = test_ca();
-    let mut plan = Plan::new(dir.path()).with(&["--host-whitelist=example.com", "--cors=http://a.example:80"]);
-    let url = format!("127.0.0.1:{}", plan.client_port);
+    let mut spec = MemberSpec::new(dir.path()).with(&["--host-whitelist=example.com", "--cors=http://a.example:80"]);
+    let url = format!("127.0.0.1:{}", spec.client_port);
     let port = testkit::ports::free_port();
-    plan.extra.extend([
+    spec.extra.extend([
         format!("--listen-client-urls=http://{url},https://127.0.0.1:{port}"),
         format!("--cert-file={}", ca.path("server.pem")),
         format!("--key-file={}", ca.path("server.key")),
     ]);
-    let member = plan.spawn();
+    let member = spec.spawn();
     let secure = format!("127.0.0.1:{port}");
     let mut config = ca.client(None);
     config.alpn_protocols.clear();
@@ -269,7 +269,7 @@ async fn invalid_handshakes_are_rejected() {
 async fn a_long_message_is_one_frame() {
     const FINAL_TEXT_FRAME: u8 = 0x81;
     let dir = tempfile::tempdir().expect("a directory");
-    let member = Plan::new(dir.path()).start();
+    let member = MemberSpec::new(dir.path()).start();
     let put = json!({"key": "aw==", "value": "A".repeat(200_000)}).to_string();
     testkit::requests::http_post(&member.endpoint, "/v3/kv/put", &put).expect("a put");
     let mut socket = open(tcp(&member).await, "/v3/kv/range", "").await;

@@ -45,7 +45,7 @@ pub use view::{AscendingReader, Entries, KeyReader, ReadView, Value, Visit};
 
 use pending::{Epoch, EpochView};
 use view::State;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 /// A commit is due once the pending values reach this size, however few they are.
 const COMMIT_THRESHOLD_BYTES: usize = 16 << 20;
@@ -114,7 +114,7 @@ impl Backend {
     /// Switches all clones of this handle, and their committer, to the other database. A commit in progress still goes
     /// to the old one, whose remaining pending batches are never committed.
     pub fn replace(&self, other: &Backend) {
-        takes(Way::DatabaseReplaced);
+        mark(RecoveryPath::DatabaseReplaced);
         self.slot.store(other.slot.load_full());
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::check::Fault;
@@ -59,7 +59,7 @@ impl Db {
             return Err(OpenError::TooSmall { path, size, needed });
         }
         if used > len && !options.read_only {
-            takes(Way::FileShort);
+            mark(RecoveryPath::FileShort);
             file.set_len(used).map_err(disk_error(path, "extend"))?;
         }
         let len = if options.read_only { len } else { len.max(used) };
@@ -194,7 +194,7 @@ fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(
         return Ok(());
     }
     if len > 0 {
-        takes(Way::FileTorn);
+        mark(RecoveryPath::FileTorn);
     }
     file.write_at(&image, 0).map_err(disk_error(path, "write"))?;
     file.sync_data().map_err(disk_error(path, "sync"))
@@ -234,7 +234,7 @@ fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usi
         return Err(OpenError::Invalid { path, offset });
     }
     if other.is_err() {
-        takes(Way::MetaTorn);
+        mark(RecoveryPath::MetaTorn);
     }
     let older = other.ok();
     Ok(Metas { current, older })
@@ -308,7 +308,7 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
         let Some(reached) = walked else {
             return Ok(Freelist::default());
         };
-        takes(Way::FreePagesFound);
+        mark(RecoveryPath::FreePagesFound);
         reached
     } else {
         let ids = read_stored(version)?;

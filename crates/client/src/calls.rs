@@ -7,7 +7,7 @@ use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
 use api::pb::quorate::*;
 use bytes::Bytes;
 
-use crate::{Client, Receiver, Repeat, Sender};
+use crate::{Client, Receiver, RetryPolicy, Sender};
 
 /// gRPC method paths.
 pub mod path {
@@ -32,7 +32,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 macro_rules! unary {
-    ($($(#[$doc:meta])* $name:ident($request:ident) -> $answer:ident, $path:literal, $repeat:ident;)*) => {
+    ($($(#[$doc:meta])* $name:ident($request:ident) -> $answer:ident, $path:literal, $policy:ident;)*) => {
         impl Client {
             $(
                 #[doc = concat!("`", $path, "`")]
@@ -41,7 +41,7 @@ macro_rules! unary {
                 /// # Errors
                 /// The call's status.
                 pub async fn $name(&self, request: &$request) -> Result<$answer, Status> {
-                    self.unary($path, request, Repeat::$repeat).await
+                    self.unary($path, request, RetryPolicy::$policy).await
                 }
             )*
         }

@@ -34,7 +34,7 @@ pub struct Options {
     pub request_timeout: Option<Duration>,
     /// If no endpoint is reachable, calls keep dialing until their deadline instead of failing.
     pub wait_for_connection: bool,
-    /// Maximum retries of a call that fails with `Unavailable`, if its [`Repeat`] policy allows them.
+    /// Maximum retries of a call that fails with `Unavailable`, if its [`RetryPolicy`] allows them.
     pub max_retries: u32,
     /// The delay between retries.
     pub backoff: Duration,
@@ -95,7 +95,7 @@ pub struct FailedAttempt<'a> {
 
 /// When a call that fails with `Unavailable` may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum RetryPolicy {
     /// Always, because the call is safe to repeat.
     Yes,
     /// Only if the server certainly did not process the request.
@@ -282,9 +282,9 @@ impl Client {
         &self,
         path: &'static str,
         request: &impl Message,
-        repeat: Repeat,
+        policy: RetryPolicy,
     ) -> Result<A, Status> {
-        let response = self.unary_bytes(path, Encoded::message(request), repeat).await?;
+        let response = self.unary_bytes(path, Encoded::message(request), policy).await?;
         A::decode(response)
             .map_err(|error| Status::new(Code::Internal, format!("failed to decode the response: {error}")))
     }
@@ -293,7 +293,12 @@ impl Client {
     ///
     /// # Errors
     /// The call's status.
-    pub async fn unary_bytes(&self, path: &'static str, request: Encoded, repeat: Repeat) -> Result<Bytes, Status> {
+    pub async fn unary_bytes(
+        &self,
+        path: &'static str,
+        request: Encoded,
+        policy: RetryPolicy,
+    ) -> Result<Bytes, Status> {
         let options = &self.inner.options;
         let deadline = self.request_timeout.map(|timeout| Instant::now() + timeout);
         let mut attempt = 0;
@@ -320,7 +325,7 @@ impl Client {
                 token_renewed = true;
                 continue;
             }
-            let may_retry = repeat == Repeat::Yes || failure.unprocessed;
+            let may_retry = policy == RetryPolicy::Yes || failure.unprocessed;
             if failure.status.code != Code::Unavailable || !may_retry || attempt > options.max_retries {
                 return Err(failure.status);
             }

@@ -8,6 +8,10 @@ pub mod root {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `FailedAttempt`")]
     pub use crate::FailedAttempt as FailedTry;
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "renamed to `RetryPolicy`")]
+    pub use crate::RetryPolicy as Repeat;
 }
 
 pub mod srv {

@@ -24,7 +24,7 @@ mod watch;
 
 pub use crate::deprecated::root::*;
 pub use calls::{path, prefix_end};
-pub use channel::{Client, FailedAttempt, Observer, Options, Repeat};
+pub use channel::{Client, FailedAttempt, Observer, Options, RetryPolicy};
 #[cfg(feature = "tls")]
 pub use connect::TlsConnector;
 pub use connect::{ConnectionInfo, Connector, Io, PlainConnector, dial, open};

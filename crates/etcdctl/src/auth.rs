@@ -8,14 +8,14 @@ use client::Client;
 
 use crate::exit::Exit;
 use crate::kv::prefix_end;
-use crate::print::{self, Answer, Printer};
+use crate::print::{self, Printable, Printer};
 use crate::settings::Session;
 use crate::{Context, Run, terminal};
 
 const ROOT: &str = "root";
 
 /// Prints a response, as `line` in the `simple` format.
-fn print_line(session: &Session, response: &impl Answer, line: &str) -> Result<(), Exit> {
+fn print_line(session: &Session, response: &impl Printable, line: &str) -> Result<(), Exit> {
     session
         .printer()
         .response(response, |out| out.extend_from_slice(format!("{line}\n").as_bytes()))

@@ -97,7 +97,7 @@ pub fn startup_settings(new: &Member, name: &str, members: &[Member]) -> String 
 /// Prints a line such as `Member ID removed from cluster ID`.
 fn print_member_change(
     session: &crate::settings::Session,
-    response: &impl print::Answer,
+    response: &impl print::Printable,
     id: u64,
     verb: &str,
 ) -> Result<(), Exit> {

@@ -25,7 +25,7 @@ impl crate::settings::Session {
 impl crate::print::Printer {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `response`")]
-    pub fn answer<A: crate::print::Answer>(
+    pub fn answer<A: crate::print::Printable>(
         &self,
         response: &A,
         simple: impl FnOnce(&mut Vec<u8>),

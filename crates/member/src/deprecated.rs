@@ -73,6 +73,18 @@ pub mod removal {
     pub use crate::removal::ProbeKind as Question;
 }
 
+impl crate::admission::gate::WriteGate {
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "renamed to `begin_wait`")]
+    pub fn wait(
+        &self,
+        now: std::time::Duration,
+        member: &crate::apply::Handles,
+    ) -> crate::admission::gate::PendingWrite {
+        self.begin_wait(now, member)
+    }
+}
+
 impl crate::auth::Auth {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `auth_info`")]

@@ -9,6 +9,7 @@
 //! It reads no clock: times are arguments, all on one monotonic clock.
 
 mod cluster;
+mod deprecated;
 mod operations;
 mod pipeline;
 mod requests;

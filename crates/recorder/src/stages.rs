@@ -88,14 +88,14 @@ impl Stages {
     }
 
     /// Begins [`Stage::Send`] for a request.
-    pub fn hand_off(&self, id: u64, now: Duration) {
+    pub fn begin_send(&self, id: u64, now: Duration) {
         let (request, ready_us) = &self.handoffs[id as usize % HANDOFFS];
         ready_us.store(micros(now), Ordering::Relaxed);
         request.store(id, Ordering::Release);
     }
 
     /// Ends [`Stage::Send`], if it was begun for this request.
-    pub fn take_over(&self, id: u64, now: impl FnOnce() -> Duration) {
+    pub fn end_send(&self, id: u64, now: impl FnOnce() -> Duration) {
         let (request, ready_us) = &self.handoffs[id as usize % HANDOFFS];
         if request.load(Ordering::Acquire) == id {
             self.observe(
@@ -170,9 +170,9 @@ mod tests {
             800 < first.p50_us && first.p50_us < first.p99_us && first.p99_us <= 1600,
             "{first:?}"
         );
-        stages.hand_off(7, Duration::from_millis(10));
-        stages.take_over(7 + HANDOFFS as u64, || Duration::from_millis(11));
-        stages.take_over(7, || Duration::from_millis(15));
+        stages.begin_send(7, Duration::from_millis(10));
+        stages.end_send(7 + HANDOFFS as u64, || Duration::from_millis(11));
+        stages.end_send(7, || Duration::from_millis(15));
         let [second] = &stages.summarize(&mut baseline, true)[..] else {
             panic!()
         };

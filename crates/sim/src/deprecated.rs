@@ -65,7 +65,7 @@ pub mod cluster {
 pub mod recovery {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `exemption`")]
-    pub fn why_not(path: world::recovery::Way) -> Option<&'static str> {
+    pub fn why_not(path: world::recovery::RecoveryPath) -> Option<&'static str> {
         crate::recovery::exemption(path)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sim::cluster::Report;
 use sim::recovery::exemption;
-use world::recovery::Way;
+use world::recovery::RecoveryPath;
 
 use crate::canaries::{Canary, MAX_RUNS};
 
@@ -105,14 +105,14 @@ impl Summary {
     }
 
     fn write_recoveries(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |path: Way| self.totals.recoveries.get(&path).copied().unwrap_or(0);
+        let count = |path: RecoveryPath| self.totals.recoveries.get(&path).copied().unwrap_or(0);
         writeln!(
             out,
             "\n## How members recovered\n\nWhat the code does only because something went wrong before, each of these \
              in its own place.\n"
         )?;
         writeln!(out, "| times | crate | what is done |\n| ---: | --- | --- |")?;
-        for (path, crate_name, description) in Way::ALL {
+        for (path, crate_name, description) in RecoveryPath::ALL {
             match (count(*path), exemption(*path)) {
                 (0, Some(reason)) => writeln!(out, "| - | `{crate_name}` | {description}. Not here: {reason} |")?,
                 (count, _) => writeln!(out, "| {count} | `{crate_name}` | {description} |")?,

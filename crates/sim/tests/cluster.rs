@@ -7,7 +7,7 @@ use std::time::Duration;
 use member::bootstrap::{self, Config};
 use sim::cluster::{InjectedBug, Operations, Report, Settings, run};
 use sim::recovery::exemption;
-use world::recovery::Way;
+use world::recovery::RecoveryPath;
 use world::sim::{Fault, SimDisk};
 
 fn run_passing_seeds(seeds: std::ops::Range<u64>, settings: &Settings) -> Report {
@@ -125,7 +125,7 @@ fn full_database_recovers_after_disk_rollback() {
 fn survivor_forces_new_cluster() {
     let totals = run_passing_seeds(5_000..5_040, &with_operations(3, Operations::ForceNewCluster));
     assert!(
-        totals.recoveries.get(&Way::ClusterForced).is_some_and(|count| *count > 10),
+        totals.recoveries.get(&RecoveryPath::ClusterForced).is_some_and(|count| *count > 10),
         "{totals:?}"
     );
 }
@@ -166,7 +166,7 @@ fn rare_paths_are_reached() {
 #[test]
 #[ignore = "long"]
 fn every_recovery_path_is_reached() {
-    let mut unreached: BTreeSet<Way> = Way::ALL
+    let mut unreached: BTreeSet<RecoveryPath> = RecoveryPath::ALL
         .iter()
         .map(|(recovery, ..)| *recovery)
         .filter(|recovery| exemption(*recovery).is_none())

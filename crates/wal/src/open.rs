@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::codec::Encoder;
@@ -235,7 +235,7 @@ fn zero_tail(file: &dyn DiskFile, path: &Path, end: u64, options: Options) -> Re
     if end < options.segment_bytes {
         file.set_len(options.segment_bytes).at("extend", path)?;
     } else {
-        takes(Way::SegmentFull);
+        mark(RecoveryPath::SegmentFull);
     }
     file.sync_data().at("sync", path)
 }
@@ -249,7 +249,7 @@ fn repair(
     end: u64,
     reason: String,
 ) -> Result<Repair, WalError> {
-    takes(Way::LogTorn);
+    mark(RecoveryPath::LogTorn);
     let broken = with_suffix(path, ".broken");
     let copy = disk.open(&broken, OpenMode::CreateIfMissing(SEGMENT_MODE)).at("create", &broken)?;
     copy.set_len(0).at("empty", &broken)?;

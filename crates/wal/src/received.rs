@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::error::{IoContext, SnapError};
@@ -68,7 +68,7 @@ impl ReceivedDatabase {
     pub fn finish(mut self) -> Result<u64, SnapError> {
         let path = database_path(&self.dir, self.index);
         if self.disk.exists(&path).at_snap("look for", &path)? {
-            takes(Way::ImageTwice);
+            mark(RecoveryPath::ImageTwice);
             return Ok(self.len);
         }
         if let Some(file) = &self.file {
@@ -84,7 +84,7 @@ impl ReceivedDatabase {
 impl Drop for ReceivedDatabase {
     fn drop(&mut self) {
         if self.file.take().is_some() {
-            takes(Way::ImageCutOff);
+            mark(RecoveryPath::ImageCutOff);
             // If this fails, the next startup removes the file.
             let _ = self.disk.remove_file(&self.temporary);
         }

@@ -7,7 +7,7 @@ use api::pb::walpb;
 use bytes::Bytes;
 use prost::Message;
 use world::DynDisk;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use crate::WalError;
 use crate::codec::kind;
@@ -89,7 +89,7 @@ pub fn valid_snapshots(disk: &DynDisk, dir: &Path) -> Result<Vec<walpb::Snapshot
     let recorded = snapshots.len();
     snapshots.retain(|snapshot| snapshot.index.unwrap_or(0) <= commit);
     if snapshots.len() < recorded {
-        takes(Way::SnapshotUncommitted);
+        mark(RecoveryPath::SnapshotUncommitted);
     }
     Ok(snapshots)
 }
@@ -273,7 +273,7 @@ impl Replay {
             });
         }
         if position < self.entries.len() {
-            takes(Way::EntriesReplaced);
+            mark(RecoveryPath::EntriesReplaced);
         }
         self.entries.truncate(position);
         self.entries.push(entry);

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::WalError;
@@ -99,7 +99,7 @@ fn open_empty(disk: &DynDisk, path: &Path) -> Result<Box<dyn DiskFile>, WalError
     lock(&*file, path)?;
     file.set_len(0).at("empty", path)?;
     if existed {
-        takes(Way::SegmentLeft);
+        mark(RecoveryPath::SegmentLeft);
         // The earlier process may have exited because a sync of this file failed.
         file.settle().at("sync", path)?;
     }

@@ -10,7 +10,7 @@ use api::pb::raftpb::{self, SnapshotMetadata};
 use api::pb::{snappb, walpb};
 use bytes::Bytes;
 use prost::Message;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DynDisk, OpenMode};
 
 use crate::SnapError;
@@ -175,7 +175,7 @@ pub fn load_newest(disk: &DynDisk, dir: &Path, valid: &[walpb::Snapshot]) -> Res
             Ok(snapshot) => snapshot,
             Err(error @ SnapError::Disk { .. }) => return Err(error),
             Err(error) => {
-                takes(Way::SnapBroken);
+                mark(RecoveryPath::SnapBroken);
                 let broken_path = dir.join(format!("{name}.broken"));
                 disk.rename(&path, &broken_path).at_snap("set aside", &path)?;
                 broken.push((broken_path, error.to_string()));
@@ -243,7 +243,7 @@ pub fn remove_databases_below(disk: &DynDisk, dir: &Path, index: u64) -> Result<
             .and_then(parse_hex16)
             .is_some_and(|image_index| image_index < index)
         {
-            takes(Way::ImageOvertaken);
+            mark(RecoveryPath::ImageOvertaken);
             remove(disk, dir, name, &mut removed)?;
         }
     }
@@ -259,7 +259,7 @@ pub fn remove_leftovers(disk: &DynDisk, dir: &Path) -> Result<Vec<String>, SnapE
     let mut removed = Vec::new();
     for entry in disk.list(dir).at_snap("list", dir)? {
         if !entry.is_dir && (entry.name.starts_with("tmp") || entry.name.starts_with("db.tmp")) {
-            takes(Way::ImageLeft);
+            mark(RecoveryPath::ImageLeft);
             remove(disk, dir, entry.name, &mut removed)?;
         }
     }

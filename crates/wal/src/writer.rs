@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, fail};
 
 use crate::codec::Encoder;
@@ -206,7 +206,7 @@ impl Wal {
     /// Starts the segment from which a replay after a snapshot at `index` reads. A segment's name promises that no
     /// earlier segment is needed for the entry at that index, so a valid one is `repeated` there.
     fn hide_overwritten(&mut self, index: u64, repeated: Option<&Entry>) -> Result<(), WalError> {
-        takes(Way::OverwrittenHidden);
+        mark(RecoveryPath::OverwrittenHidden);
         self.poison_on_error(|wal| wal.cut(index, repeated))?;
         self.overwritten = Overwritten::default();
         Ok(())
@@ -411,7 +411,7 @@ impl Wal {
             }
             NextSegment::Idle | NextSegment::Failed => self.next_tmp_path(),
         };
-        takes(Way::SegmentLate);
+        mark(RecoveryPath::SegmentLate);
         prepare_sparse(&self.disk, path, self.options.segment_bytes)
     }
 

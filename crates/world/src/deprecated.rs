@@ -14,6 +14,18 @@ pub mod os {
     }
 }
 
+pub mod recovery {
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "renamed to `RecoveryPath`")]
+    pub use crate::recovery::RecoveryPath as Way;
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "renamed to `mark`")]
+    pub fn takes(path: crate::recovery::RecoveryPath) {
+        crate::recovery::mark(path)
+    }
+}
+
 #[cfg(any(test, feature = "sim"))]
 impl crate::sim::SimDisk {
     #[doc(hidden)]

@@ -1,21 +1,23 @@
-//! Markers for recovery paths ([`Way`]): code that runs only after an earlier failure. The simulator counts them, to
+//! Markers for recovery paths ([`RecoveryPath`]): code that runs only after an earlier failure. The simulator counts them, to
 //! check that every path is exercised. In production, a marker compiles to nothing.
 
-macro_rules! ways {
-    ($($name:ident: $home:literal, $what:literal;)*) => {
+pub use crate::deprecated::recovery::*;
+
+macro_rules! recovery_paths {
+    ($($name:ident: $package:literal, $description:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Way {
-            $(#[doc = $what] $name,)*
+        pub enum RecoveryPath {
+            $(#[doc = $description] $name,)*
         }
 
-        impl Way {
+        impl RecoveryPath {
             /// Every recovery path, with its crate and a description.
-            pub const ALL: &[(Way, &str, &str)] = &[$((Way::$name, $home, $what),)*];
+            pub const ALL: &[(RecoveryPath, &str, &str)] = &[$((RecoveryPath::$name, $package, $description),)*];
         }
     };
 }
 
-ways! {
+recovery_paths! {
     LogTorn: "wal", "the torn end of the log is copied aside and cut off";
     EntriesReplaced: "wal", "entries of the log that a later leader replaced are passed over";
     SnapshotUncommitted: "wal", "a snapshot that the log records and does not commit is passed over";
@@ -46,35 +48,35 @@ ways! {
     VoterCorrected: "member", "a voter that the database calls a learner is corrected";
     LeaseMissing: "member", "keys name a lease that is not there: they stay without one";
     OverwrittenHidden: "wal", "a new segment hides overwritten entries above a snapshot from etcd's replay";
-    LeadershipGivenAway: "member", "a leader that was removed, or whose disk stands still, has another one elected";
+    LeadershipGivenApath: "member", "a leader that was removed, or whose disk stands still, has another one elected";
 }
 
 /// Marks the start of a recovery path.
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
-pub fn takes(_way: Way) {}
+pub fn mark(_path: RecoveryPath) {}
 
 #[cfg(any(test, feature = "sim"))]
-pub use counted::{take_counts, takes, uncounted};
+pub use counted::{mark, take_counts, uncounted};
 
 #[cfg(any(test, feature = "sim"))]
 mod counted {
     use std::cell::RefCell;
     use std::collections::BTreeMap;
 
-    use super::Way;
+    use super::RecoveryPath;
 
     thread_local! {
-        static TAKEN: RefCell<BTreeMap<Way, u64>> = const { RefCell::new(BTreeMap::new()) };
+        static TAKEN: RefCell<BTreeMap<RecoveryPath, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
     /// Marks the start of a recovery path.
-    pub fn takes(way: Way) {
-        TAKEN.with_borrow_mut(|taken| *taken.entry(way).or_default() += 1);
+    pub fn mark(path: RecoveryPath) {
+        TAKEN.with_borrow_mut(|taken| *taken.entry(path).or_default() += 1);
     }
 
     /// Returns and resets this thread's count of each recovery path.
-    pub fn take_counts() -> BTreeMap<Way, u64> {
+    pub fn take_counts() -> BTreeMap<RecoveryPath, u64> {
         TAKEN.take()
     }
 
@@ -88,10 +90,10 @@ mod counted {
 
     #[test]
     fn take_counts_returns_and_resets_counts() {
-        takes(Way::LogTorn);
-        takes(Way::LogTorn);
-        uncounted(|| takes(Way::SegmentFull));
-        assert_eq!(take_counts(), BTreeMap::from([(Way::LogTorn, 2)]));
+        mark(RecoveryPath::LogTorn);
+        mark(RecoveryPath::LogTorn);
+        uncounted(|| mark(RecoveryPath::SegmentFull));
+        assert_eq!(take_counts(), BTreeMap::from([(RecoveryPath::LogTorn, 2)]));
         assert!(take_counts().is_empty());
     }
 }

@@ -221,24 +221,11 @@ impl Member {
         Ok(std::fs::write(clock_file(&self.dir), format!("{seconds:+}"))?)
     }
 
-    /// Arms a failpoint; without terms clears it.
+    /// Sets a failpoint, or clears it if there are no terms.
     pub fn set_failpoint(&self, name: &str, terms: Option<&str>) -> anyhow::Result<()> {
-        use std::io::{Read, Write};
-        let mut stream =
-            std::net::TcpStream::connect((address(self.number), GOFAIL_PORT)).context("no failpoints are served")?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         let (method, body) = terms.map_or(("DELETE", ""), |terms| ("PUT", terms));
-        write!(
-            stream,
-            "{method} /{name} HTTP/1.1\r\nHost: m\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        )?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        if !response.starts_with("HTTP/1.1 2") {
-            bail!("{method} {name}: {}", response.lines().next().unwrap_or_default());
-        }
-        Ok(())
+        let endpoint = format!("{}:{GOFAIL_PORT}", address(self.number));
+        testkit::requests::try_gofail(&endpoint, method, &format!("/{name}"), body)
     }
 }
 

@@ -8,8 +8,8 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use super::member_scenarios::put;
 use testkit::certificates::TestCa;
-use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, PUT, RANGE, configure, flags, named_plan};
-use testkit::member::Plan;
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, PUT, RANGE, configure, flags, named_spec};
+use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
@@ -20,32 +20,32 @@ const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 pub async fn membership_changes(dir: &Path) {
     let mut cluster = Cluster::start(dir, None);
     cluster.leader().await;
-    let mut plan = named_plan(dir, 3);
+    let mut spec = named_spec(dir, 3);
     // Only `*.log` files are checked. This member is left out, because it cannot log what happened before it joined.
-    plan.log = dir.join("late.txt");
-    let url = |plan: &Plan, host: &str| format!("http://{host}:{}", plan.peer_port);
+    spec.log = dir.join("late.txt");
+    let url = |spec: &MemberSpec, host: &str| format!("http://{host}:{}", spec.peer_port);
     let known = cluster
-        .plans
+        .specs
         .iter()
         .enumerate()
-        .map(|(index, plan)| format!("m{index}={}", url(plan, "127.0.0.1")));
+        .map(|(index, spec)| format!("m{index}={}", url(spec, "127.0.0.1")));
     let initial = known
-        .chain([format!("m3={}", url(&plan, "127.0.0.1"))])
+        .chain([format!("m3={}", url(&spec, "127.0.0.1"))])
         .collect::<Vec<_>>()
         .join(",");
-    let flags = flags(3, &plan, "http", &initial, "existing");
-    configure(&mut plan, dir, 3, &flags, ConfigStyle::Equals);
+    let flags = flags(3, &spec, "http", &initial, "existing");
+    configure(&mut spec, dir, 3, &flags, ConfigStyle::Equals);
     let add = pb::MemberAddRequest {
-        peer_ur_ls: vec![url(&plan, "127.0.0.1")],
+        peer_ur_ls: vec![url(&spec, "127.0.0.1")],
         is_learner: true,
     };
     let added: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
     let id = added.member.expect("the member").id;
     let update = pb::MemberUpdateRequest {
         id,
-        peer_ur_ls: vec![url(&plan, "localhost")],
+        peer_ur_ls: vec![url(&spec, "localhost")],
     };
-    cluster.plans.push(plan);
+    cluster.specs.push(spec);
     cluster.members.push(None);
     cluster.restart(3);
     let _: pb::MemberPromoteResponse = cluster.call(0, MEMBER_PROMOTE, &pb::MemberPromoteRequest { id }).await;
@@ -122,27 +122,27 @@ pub async fn crash_during_snapshot_install(dir: &Path) {
     let mut cluster = Cluster::start_with(dir, None, SHORT_RAFT_LOG);
     let lagging = make_follower_lag(&mut cluster).await;
     let crash = ("GOFAIL_FAILPOINTS".to_owned(), "applyBeforeOpenSnapshot=panic".to_owned());
-    cluster.plans[lagging].environment.push(crash);
+    cluster.specs[lagging].environment.push(crash);
     cluster.restart(lagging);
     cluster.members[lagging]
         .take()
         .expect("the member is running")
         .wait_for_exit(WAIT_TIMEOUT);
-    cluster.plans[lagging].environment.pop();
+    cluster.specs[lagging].environment.pop();
     cluster.restart(lagging);
     cluster.get(lagging, "k", false).await;
 }
 
 /// The database is rolled back to a state older than the last snapshot in the WAL, so startup fails.
 pub async fn rolled_back_database(dir: &Path) {
-    let plan = Plan::new(dir).with(&["--snapshot-count=5"]);
-    let database = plan.data.join("member/snap/db");
-    let (first, plan) = tokio::task::spawn_blocking(move || (plan.start(), plan))
+    let spec = MemberSpec::new(dir).with(&["--snapshot-count=5"]);
+    let database = spec.data.join("member/snap/db");
+    let (first, spec) = tokio::task::spawn_blocking(move || (spec.start(), spec))
         .await
         .expect("the member starts");
     assert!(first.terminate().success());
     let old = std::fs::read(&database).expect("a database");
-    let (member, plan) = tokio::task::spawn_blocking(move || (plan.start(), plan))
+    let (member, spec) = tokio::task::spawn_blocking(move || (spec.start(), spec))
         .await
         .expect("the member starts");
     let client = testkit::requests::connect(&member.endpoint).await.expect("a connection");
@@ -152,7 +152,7 @@ pub async fn rolled_back_database(dir: &Path) {
     }
     assert!(member.terminate().success());
     std::fs::write(&database, old).expect("the database is rolled back");
-    assert!(!plan.spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(!spec.spawn().wait_for_exit(WAIT_TIMEOUT).success());
 }
 
 /// Starts members whose certificate is valid only for `address`, and waits until each of `expected` is in some log.

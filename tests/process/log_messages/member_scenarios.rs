@@ -14,7 +14,7 @@ use prost::Message;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use testkit::certificates::TestCa;
-use testkit::member::{Member, Plan, etcd_binary};
+use testkit::member::{Member, MemberSpec, etcd_binary};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, gofail, http};
 use testkit::wait::{ensure, until, wait_for_log};
@@ -22,8 +22,8 @@ use testkit::wait::{ensure, until, wait_for_log};
 const PUT: &str = "/etcdserverpb.KV/Put";
 
 /// Starts a member on a blocking thread, so that other tasks keep running.
-async fn start_member(plan: Plan) -> Member {
-    tokio::task::spawn_blocking(move || plan.start()).await.expect("the member starts")
+async fn start_member(spec: MemberSpec) -> Member {
+    tokio::task::spawn_blocking(move || spec.start()).await.expect("the member starts")
 }
 
 async fn client(member: &Member) -> Client {
@@ -47,13 +47,13 @@ async fn try_call<A: Message + Default>(
 }
 
 pub async fn startup(dir: &Path) {
-    let plan = Plan::new(dir).with(&[
+    let spec = MemberSpec::new(dir).with(&[
         "--snapshot-catchup-entries=1000",
         "--max-snapshots=4",
         "--v2-deprecation=write-only",
         "--bootstrap-defrag-threshold-megabytes=100",
     ]);
-    assert!(start_member(plan).await.terminate().success());
+    assert!(start_member(spec).await.terminate().success());
 }
 
 /// Passes invalid flags, which are rejected before the member starts.
@@ -68,8 +68,8 @@ pub async fn invalid_flags(dir: &Path) {
 
 /// Sends requests to a member whose warning thresholds make every request slow.
 pub async fn slow_requests(dir: &Path) {
-    let plan = Plan::new(dir).with(&["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"]);
-    let member = start_member(plan).await;
+    let spec = MemberSpec::new(dir).with(&["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"]);
+    let member = start_member(spec).await;
     let client = client(&member).await;
     for _ in 0..2 {
         let _: pb::PutResponse = try_call(&client, PUT, &put("k", 1)).await.expect("a put");
@@ -115,10 +115,10 @@ pub async fn slow_requests(dir: &Path) {
 
 /// Slows the WAL and the database, so that a client times out.
 pub async fn slow_disk(dir: &Path) {
-    let mut plan = Plan::new(dir).with(&["--warning-unary-request-duration=100ms"]);
+    let mut spec = MemberSpec::new(dir).with(&["--warning-unary-request-duration=100ms"]);
     let failpoints = format!("127.0.0.1:{}", free_port());
-    plan.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
-    let member = start_member(plan).await;
+    spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
+    let member = start_member(spec).await;
     let client = client(&member).await;
     let slow_points = ["walBeforeSync", "afterCommit"];
     slow_points
@@ -134,13 +134,13 @@ pub async fn slow_disk(dir: &Path) {
 }
 
 pub async fn quota_exceeded(dir: &Path) {
-    let member = start_member(Plan::new(dir).with(&["--quota-backend-bytes=300000"])).await;
+    let member = start_member(MemberSpec::new(dir).with(&["--quota-backend-bytes=300000"])).await;
     let client = client(&member).await;
     while try_call::<pb::PutResponse>(&client, PUT, &put("k", 100_000)).await.is_ok() {}
 }
 
 pub async fn downgrade(dir: &Path) {
-    let member = start_member(Plan::new(dir)).await;
+    let member = start_member(MemberSpec::new(dir)).await;
     let client = client(&member).await;
     let version = || http(&member.endpoint, "GET /version HTTP/1.1").unwrap_or_default();
     let check = async || ensure(version().contains("\"storage\":\"3.7.0\""), "no version is agreed on");
@@ -159,12 +159,12 @@ pub async fn downgrade(dir: &Path) {
 pub async fn failed_handshakes(dir: &Path) {
     let ca = TestCa::new();
     ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
-    let mut plan = Plan::new(dir);
-    let peer = format!("127.0.0.1:{}", plan.peer_port);
+    let mut spec = MemberSpec::new(dir);
+    let peer = format!("127.0.0.1:{}", spec.peer_port);
     let mut arguments = vec![
-        format!("--data-dir={}", plan.data.display()),
-        format!("--listen-client-urls=https://127.0.0.1:{}", plan.client_port),
-        format!("--advertise-client-urls=https://127.0.0.1:{}", plan.client_port),
+        format!("--data-dir={}", spec.data.display()),
+        format!("--listen-client-urls=https://127.0.0.1:{}", spec.client_port),
+        format!("--advertise-client-urls=https://127.0.0.1:{}", spec.client_port),
         format!("--listen-peer-urls=https://{peer}"),
         format!("--initial-advertise-peer-urls=https://{peer}"),
         format!("--initial-cluster=default=https://{peer}"),
@@ -173,8 +173,8 @@ pub async fn failed_handshakes(dir: &Path) {
         arguments.push(format!("--{flag}={}", ca.path(name)));
         arguments.push(format!("--peer-{flag}={}", ca.path(name)));
     }
-    plan.arguments = Some(arguments);
-    let member = plan.spawn();
+    spec.arguments = Some(arguments);
+    let member = spec.spawn();
     wait_for_log(&member, "serving client traffic", 1).await;
     for address in [&member.endpoint, &peer] {
         http(address, "GET /health HTTP/1.1");
@@ -187,7 +187,7 @@ pub async fn failed_handshakes(dir: &Path) {
 pub async fn proxy(dir: &Path) {
     let ca = TestCa::new();
     ca.issue("named", &["127.0.0.1"], ClientAuth, 1);
-    let member = start_member(Plan::new(dir)).await;
+    let member = start_member(MemberSpec::new(dir)).await;
     let certificate =
         [("cert", "named.pem"), ("key", "named.key")].map(|(flag, name)| format!("--{flag}={}", ca.path(name)));
     for (number, (kind, extra_flags, line)) in [
@@ -198,15 +198,15 @@ pub async fn proxy(dir: &Path) {
     .into_iter()
     .enumerate()
     {
-        let mut plan = Plan::new(dir);
-        plan.log = dir.join(format!("{number}.log"));
+        let mut spec = MemberSpec::new(dir);
+        spec.log = dir.join(format!("{number}.log"));
         let mut arguments = vec![kind.to_owned(), "start".to_owned()];
-        arguments.push(format!("--listen-addr=127.0.0.1:{}", plan.client_port));
+        arguments.push(format!("--listen-addr=127.0.0.1:{}", spec.client_port));
         arguments.push(format!("--endpoints={}", member.endpoint));
         arguments.extend_from_slice(extra_flags);
-        plan.arguments = Some(arguments);
-        let mut proxy = plan.spawn();
-        let log = plan.log.clone();
+        spec.arguments = Some(arguments);
+        let mut proxy = spec.spawn();
+        let log = spec.log.clone();
         let check = async || ensure(!proxy.is_running() || proxy.log_text().contains(line), line);
         until(check, || std::fs::read_to_string(&log).unwrap_or_default()).await;
     }

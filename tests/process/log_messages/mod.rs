@@ -40,17 +40,17 @@ const DB_SIZES: [&str; 4] = [
 ];
 
 // Defines one test per scenario function, under the same name.
-macro_rules! causes {
-    ($($cause:ident in $place:expr => [$($line:expr,)*])*) => {
-        mod told {
+macro_rules! scenarios {
+    ($($scenario:ident in $location:expr => [$($line:expr,)*])*) => {
+        mod scenario {
             use super::{Any, DB_SIZES, Each, Line, missing};
 
             $(#[tokio::test(flavor = "multi_thread")]
-            async fn $cause() {
-                let folder = tempfile::tempdir().expect("a directory");
-                super::$cause(folder.path()).await;
+            async fn $scenario() {
+                let dir = tempfile::tempdir().expect("a directory");
+                super::$scenario(dir.path()).await;
                 let lines: &[Line] = &[$($line),*];
-                let missing = missing(folder.path(), $place, lines).await;
+                let missing = missing(dir.path(), $location, lines).await;
                 assert!(missing.is_none(), "{}", missing.unwrap_or_default());
             })*
         }
@@ -61,7 +61,7 @@ macro_rules! causes {
 // - "the cluster has been downgraded", which members of the lower version log when a downgrade completes;
 // - "http2: decoded hpack field", a debugging aid of Go's HTTP/2 (`GODEBUG`);
 // - "setting up serving from embedded etcd failed.", an error that etcd logs at shutdown and Quorate does not.
-causes! {
+scenarios! {
     startup in Each("data.log") => [
         ("warn", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8*", &[]),
         (

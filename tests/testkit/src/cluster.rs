@@ -9,7 +9,7 @@ use http2::client::Client;
 use prost::Message;
 
 use crate::certificates::TestCa;
-use crate::member::{Member, Plan};
+use crate::member::{Member, MemberSpec};
 use crate::requests::{call, connect, connect_over};
 use crate::wait::{ensure, until};
 
@@ -38,7 +38,7 @@ pub enum ConfigStyle {
 
 /// The members of one cluster, addressed by index. A member that is not running is `None`.
 pub struct Cluster {
-    pub plans: Vec<Plan>,
+    pub specs: Vec<MemberSpec>,
     pub members: Vec<Option<Member>>,
     pub tls: Option<TestCa>,
 }
@@ -52,11 +52,11 @@ impl Cluster {
     /// Like [`Self::start`], with extra flags for every member.
     pub fn start_with(dir: &Path, tls: Option<TestCa>, extra_flags: &[(&'static str, &str)]) -> Cluster {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let mut plans: Vec<Plan> = (0..3).map(|index| named_plan(dir, index)).collect();
-        let initial: Vec<String> = plans
+        let mut specs: Vec<MemberSpec> = (0..3).map(|index| named_spec(dir, index)).collect();
+        let initial: Vec<String> = specs
             .iter()
             .enumerate()
-            .map(|(index, plan)| format!("m{index}={scheme}://127.0.0.1:{}", plan.peer_port))
+            .map(|(index, spec)| format!("m{index}={scheme}://127.0.0.1:{}", spec.peer_port))
             .collect();
         let styles = if tls.is_some() {
             [ConfigStyle::Separate, ConfigStyle::Equals, ConfigStyle::File]
@@ -64,7 +64,7 @@ impl Cluster {
             [ConfigStyle::Equals, ConfigStyle::Separate, ConfigStyle::Environment]
         };
         for (index, style) in styles.into_iter().enumerate() {
-            let mut flags = flags(index, &plans[index], scheme, &initial.join(","), "new");
+            let mut flags = flags(index, &specs[index], scheme, &initial.join(","), "new");
             flags.extend(extra_flags.iter().map(|(name, value)| (*name, (*value).to_owned())));
             if extra_flags.iter().any(|(name, _)| *name == "peer-auto-tls") {
                 let has_peer_urls = |name: &str| name.contains("peer-urls") || name == "initial-cluster";
@@ -75,14 +75,14 @@ impl Cluster {
             if let Some(ca) = &tls {
                 flags.extend(ca.mtls_flags("member"));
             }
-            configure(&mut plans[index], dir, index, &flags, style);
+            configure(&mut specs[index], dir, index, &flags, style);
         }
-        let members = plans.iter().map(|plan| Some(plan.spawn())).collect();
-        Cluster { plans, members, tls }
+        let members = specs.iter().map(|spec| Some(spec.spawn())).collect();
+        Cluster { specs, members, tls }
     }
 
     pub async fn client(&self, index: usize) -> std::io::Result<Client> {
-        let endpoint = format!("127.0.0.1:{}", self.plans[index].client_port);
+        let endpoint = format!("127.0.0.1:{}", self.specs[index].client_port);
         let Some(ca) = &self.tls else {
             return connect(&endpoint).await;
         };
@@ -112,7 +112,7 @@ impl Cluster {
 
     pub fn log(&self, index: usize) -> String {
         self.members.iter().flatten().for_each(Member::await_log);
-        std::fs::read_to_string(&self.plans[index].log).unwrap_or_default()
+        std::fs::read_to_string(&self.specs[index].log).unwrap_or_default()
     }
 
     pub async fn put(&self, index: usize, key: &str, value: &str) {
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     pub fn restart(&mut self, index: usize) {
-        self.members[index] = Some(self.plans[index].spawn());
+        self.members[index] = Some(self.specs[index].spawn());
     }
 
     /// Waits until all running members have the same revision and HashKV.
@@ -188,20 +188,20 @@ impl Cluster {
     }
 }
 
-pub fn named_plan(dir: &Path, index: usize) -> Plan {
-    let mut plan = Plan::new(dir);
-    plan.data = dir.join(format!("m{index}"));
-    plan.log = dir.join(format!("m{index}.log"));
-    plan
+pub fn named_spec(dir: &Path, index: usize) -> MemberSpec {
+    let mut spec = MemberSpec::new(dir);
+    spec.data = dir.join(format!("m{index}"));
+    spec.log = dir.join(format!("m{index}.log"));
+    spec
 }
 
 /// The flags from the handbook, named as on the command line.
-pub fn flags(index: usize, plan: &Plan, scheme: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
-    let client = format!("{scheme}://127.0.0.1:{}", plan.client_port);
-    let peer = format!("{scheme}://127.0.0.1:{}", plan.peer_port);
+pub fn flags(index: usize, spec: &MemberSpec, scheme: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
+    let client = format!("{scheme}://127.0.0.1:{}", spec.client_port);
+    let peer = format!("{scheme}://127.0.0.1:{}", spec.peer_port);
     vec![
         ("name", format!("m{index}")),
-        ("data-dir", plan.data.display().to_string()),
+        ("data-dir", spec.data.display().to_string()),
         ("listen-client-urls", client.clone()),
         ("advertise-client-urls", client),
         ("listen-peer-urls", peer.clone()),
@@ -212,8 +212,8 @@ pub fn flags(index: usize, plan: &Plan, scheme: &str, initial: &str, state: &str
     ]
 }
 
-/// Makes `plan` pass `flags` in the given style.
-pub fn configure(plan: &mut Plan, dir: &Path, index: usize, flags: &[(&str, String)], style: ConfigStyle) {
+/// Makes `spec` pass `flags` in the given style.
+pub fn configure(spec: &mut MemberSpec, dir: &Path, index: usize, flags: &[(&str, String)], style: ConfigStyle) {
     let mut arguments = Vec::new();
     match style {
         ConfigStyle::Equals => arguments.extend(flags.iter().map(|(name, value)| format!("--{name}={value}"))),
@@ -228,7 +228,7 @@ pub fn configure(plan: &mut Plan, dir: &Path, index: usize, flags: &[(&str, Stri
         }
         ConfigStyle::Environment => {
             let variable = |name: &str| format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
-            plan.environment
+            spec.environment
                 .extend(flags.iter().map(|(name, value)| (variable(name), value.clone())));
         }
         ConfigStyle::File => {
@@ -237,7 +237,7 @@ pub fn configure(plan: &mut Plan, dir: &Path, index: usize, flags: &[(&str, Stri
             arguments.push(format!("--config-file={}", path.display()));
         }
     }
-    plan.arguments = Some(arguments);
+    spec.arguments = Some(arguments);
 }
 
 /// Renders flags as a configuration file, which has separate sections for client and peer TLS.

@@ -20,7 +20,7 @@ pub struct Member {
 }
 
 /// The configuration of a member process. Its ports stay the same across restarts.
-pub struct Plan {
+pub struct MemberSpec {
     pub data: PathBuf,
     pub client_port: u16,
     pub peer_port: u16,
@@ -37,9 +37,9 @@ pub struct Plan {
     pub shell: Option<String>,
 }
 
-impl Plan {
-    pub fn new(dir: &Path) -> Plan {
-        Plan {
+impl MemberSpec {
+    pub fn new(dir: &Path) -> MemberSpec {
+        MemberSpec {
             data: dir.join("data"),
             client_port: free_port(),
             peer_port: free_port(),
@@ -52,7 +52,7 @@ impl Plan {
         }
     }
 
-    pub fn with(mut self, flags: &[&str]) -> Plan {
+    pub fn with(mut self, flags: &[&str]) -> MemberSpec {
         self.extra.extend(flags.iter().map(|flag| (*flag).to_owned()));
         self
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use http2::client::{Client, Options};
 use http2::{Encoded, Metadata, Status};
 use prost::Message;
@@ -25,12 +26,17 @@ pub fn exchange(endpoint: &str, head: &str, body: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Sends a request to a member's gofail endpoint, which must accept it.
+/// Sends a request to a member's gofail endpoint.
+pub fn try_gofail(address: &str, method: &str, path: &str, terms: &str) -> anyhow::Result<()> {
+    let head = format!("{method} {path} HTTP/1.1\r\nContent-Length: {}", terms.len());
+    let response = exchange(address, &head, terms).context("the gofail endpoint does not respond")?;
+    anyhow::ensure!(response.starts_with("HTTP/1.1 20"), "{method} {path}: {response}");
+    Ok(())
+}
+
+/// Like [`try_gofail`], but panics on a failure.
 pub fn gofail(address: &str, method: &str, path: &str, terms: &str) {
-    let length = terms.len();
-    let response = exchange(address, &format!("{method} {path} HTTP/1.1\r\nContent-Length: {length}"), terms)
-        .expect("gofail responds");
-    assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+    try_gofail(address, method, path, terms).expect("gofail accepts the request");
 }
 
 /// Sends a POST, and returns the raw response.

@@ -4,9 +4,9 @@ use api::pb::authpb::{Permission, permission};
 use api::pb::etcdserverpb::{AuthRoleGetResponse, AuthRoleListResponse, ResponseHeader};
 use compat::strconv::quote;
 
-use super::{Answer, Fields, answers};
+use super::{Fields, Printable, impl_printable};
 
-answers! {
+impl_printable! {
     AuthStatusResponse AuthStatusResponse: false;
     AuthUserAddResponse AuthUserAddResponse: true;
     AuthUserGetResponse AuthUserGetResponse: false;
@@ -21,7 +21,7 @@ answers! {
     AuthRoleRevokePermissionResponse AuthRoleRevokePermissionResponse: true;
 }
 
-impl Answer for AuthRoleGetResponse {
+impl Printable for AuthRoleGetResponse {
     const NAME: &'static str = "AuthRoleGetResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -40,7 +40,7 @@ impl Answer for AuthRoleGetResponse {
     }
 }
 
-impl Answer for AuthRoleListResponse {
+impl Printable for AuthRoleListResponse {
     const NAME: &'static str = "AuthRoleListResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {

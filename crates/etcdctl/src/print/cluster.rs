@@ -4,10 +4,10 @@ use api::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, Member, Membe
 use compat::{protojson, table};
 use prost::Message as _;
 
-use super::{Answer, Fields, Format, Printer, answers, out};
+use super::{Fields, Format, Printable, Printer, impl_printable, out};
 use crate::exit::Exit;
 
-answers! {
+impl_printable! {
     MemberAddResponse MemberAddResponse: false;
     MemberRemoveResponse MemberRemoveResponse: false;
     MemberUpdateResponse MemberUpdateResponse: false;
@@ -30,7 +30,7 @@ fn alarm_name(alarm: i32) -> &'static str {
     AlarmType::try_from(alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name())
 }
 
-impl Answer for AlarmResponse {
+impl Printable for AlarmResponse {
     const NAME: &'static str = "AlarmResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -47,7 +47,7 @@ impl Answer for AlarmResponse {
     }
 }
 
-impl Answer for MemberListResponse {
+impl Printable for MemberListResponse {
     const NAME: &'static str = "MemberListResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {

@@ -7,10 +7,10 @@ use api::pb::mvccpb::{KeyValue, event::EventType};
 use compat::gojson;
 use prost::Message as _;
 
-use super::{Answer, Fields, Format, Printer, json, out};
+use super::{Fields, Format, Printable, Printer, json, out};
 use crate::exit::Exit;
 
-impl Answer for RangeResponse {
+impl Printable for RangeResponse {
     const NAME: &'static str = "RangeResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -25,7 +25,7 @@ impl Answer for RangeResponse {
     }
 }
 
-impl Answer for PutResponse {
+impl Printable for PutResponse {
     const NAME: &'static str = "PutResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -38,7 +38,7 @@ impl Answer for PutResponse {
     }
 }
 
-impl Answer for DeleteRangeResponse {
+impl Printable for DeleteRangeResponse {
     const NAME: &'static str = "DeleteRangeResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -52,7 +52,7 @@ impl Answer for DeleteRangeResponse {
     }
 }
 
-impl Answer for TxnResponse {
+impl Printable for TxnResponse {
     const NAME: &'static str = "TxnResponse";
 
     fn header(&self) -> Option<&ResponseHeader> {
@@ -73,7 +73,7 @@ impl Answer for TxnResponse {
     }
 }
 
-fn nested(response: &impl Answer, out: &mut Fields) {
+fn nested(response: &impl Printable, out: &mut Fields) {
     out.header(response.header());
     response.fields(out);
 }

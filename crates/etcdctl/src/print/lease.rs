@@ -6,10 +6,10 @@ use api::pb::etcdserverpb::{
 use compat::gojson;
 use prost::Message as _;
 
-use super::{Fields, Format, Printer, answers, json, out};
+use super::{Fields, Format, Printer, impl_printable, json, out};
 use crate::exit::Exit;
 
-answers! {
+impl_printable! {
     LeaseRevokeResponse LeaseRevokeResponse: true;
 }
 

@@ -66,7 +66,7 @@ pub struct Printer {
 }
 
 /// An API response that can be printed.
-pub trait Answer: Message {
+pub trait Printable: Message {
     /// The protobuf message name, such as `RangeResponse`.
     const NAME: &'static str;
 
@@ -78,25 +78,25 @@ pub trait Answer: Message {
     }
 }
 
-/// Implements `Answer` for responses without fields of their own. With `true`, `-w fields` prints the header; with
+/// Implements `Printable` for responses without fields of their own. With `true`, `-w fields` prints the header; with
 /// `false`, it is unsupported.
-macro_rules! answers {
+macro_rules! impl_printable {
     ($($name:ident $as:ident: $header:literal;)*) => {
-        $(impl $crate::print::Answer for api::pb::etcdserverpb::$name {
+        $(impl $crate::print::Printable for api::pb::etcdserverpb::$name {
             const NAME: &'static str = stringify!($as);
             fn header(&self) -> Option<&api::pb::etcdserverpb::ResponseHeader> { self.header.as_ref() }
             fn fields(&self, _out: &mut $crate::print::Fields) -> bool { $header }
         })*
     };
 }
-use answers;
+use impl_printable;
 
 impl Printer {
     /// Prints a response. `simple` appends its `simple` form.
     ///
     /// # Errors
     /// The response does not support the format.
-    pub fn response<A: Answer>(&self, response: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
+    pub fn response<A: Printable>(&self, response: &A, simple: impl FnOnce(&mut Vec<u8>)) -> Result<(), Exit> {
         let mut text = Vec::new();
         match self.format {
             Format::Simple => simple(&mut text),

@@ -2,7 +2,7 @@
 
 use crate::frame::ErrorCode;
 use crate::grpc;
-use crate::hpack::{HeaderSink, Known, Text};
+use crate::hpack::{FieldKind, HeaderSink, Text};
 use crate::{Code, Status};
 
 /// One header list: headers or trailers.
@@ -52,21 +52,21 @@ impl ResponseHead {
 }
 
 impl HeaderSink for ResponseHead {
-    fn field(&mut self, known: Known, _name: Text<'_>, value: Text<'_>) {
+    fn field(&mut self, known: FieldKind, _name: Text<'_>, value: Text<'_>) {
         let text = value.as_slice();
         match known {
-            Known::Status => {
+            FieldKind::Status => {
                 self.malformed |= self.http_status.is_some();
                 self.http_status = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
                 self.malformed |= self.http_status.is_none();
             }
-            Known::ContentType => self.is_grpc = grpc::is_grpc(text),
-            Known::GrpcStatus => {
+            FieldKind::ContentType => self.is_grpc = grpc::is_grpc(text),
+            FieldKind::GrpcStatus => {
                 let code = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
                 self.code = Some(code.unwrap_or(Code::UNKNOWN.0));
             }
-            Known::GrpcMessage => self.message = grpc::decode_message(text),
-            Known::Malformed | Known::Forbidden => self.malformed = true,
+            FieldKind::GrpcMessage => self.message = grpc::decode_message(text),
+            FieldKind::Malformed | FieldKind::Forbidden => self.malformed = true,
             known if known.is_pseudo() => self.malformed = true,
             _ => {}
         }

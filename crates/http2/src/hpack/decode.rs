@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::huffman;
-use super::table::{DynamicTable, Entry, Known, STATIC};
+use super::table::{DynamicTable, Entry, FieldKind, STATIC};
 
 /// A malformed header block. It closes the connection with `COMPRESSION_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl<'a> Text<'a> {
 
 /// Receives the fields of a block, in order.
 pub(crate) trait HeaderSink {
-    fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>);
+    fn field(&mut self, known: FieldKind, name: Text<'_>, value: Text<'_>);
 }
 
 /// The HPACK state for a connection's incoming headers.
@@ -134,7 +134,7 @@ impl Decoder {
         };
         string(block, &mut self.value)?;
         let name = from_table.as_ref().map_or(Text::plain(&self.name), Text::shared);
-        let known = Known::of(name.as_slice(), &self.value);
+        let known = FieldKind::of(name.as_slice(), &self.value);
         let size = name.as_slice().len() + self.value.len() + 32;
         let emit = within_limit && size <= remaining;
         if !indexed {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::DEFAULT_TABLE_BYTES;
 use super::huffman;
-use super::table::{DynamicTable, Entry, Known, STATIC};
+use super::table::{DynamicTable, Entry, FieldKind, STATIC};
 
 /// Whether a field is added to the dynamic table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Encoder {
         string(out, value);
         if indexing == Indexing::Index {
             self.table.insert(Entry {
-                known: Known::Other,
+                known: FieldKind::Other,
                 name: Bytes::copy_from_slice(name),
                 value: Bytes::copy_from_slice(value),
             });

@@ -8,7 +8,7 @@ mod table;
 
 pub(crate) use decode::{Decoder, HeaderSink, HpackError, Text};
 pub(crate) use encode::{Encoder, Indexing};
-pub(crate) use table::Known;
+pub(crate) use table::FieldKind;
 
 /// The table size both sides start with.
 pub(crate) const DEFAULT_TABLE_BYTES: usize = 4096;

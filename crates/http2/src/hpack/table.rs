@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// The class of a header field. Table entries store it, so an indexed field needs no string comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum FieldKind {
     Method,
     Scheme,
     Path,
@@ -33,37 +33,42 @@ pub(crate) enum Known {
     Malformed,
 }
 
-impl Known {
-    pub(super) fn of(name: &[u8], value: &[u8]) -> Known {
+impl FieldKind {
+    pub(super) fn of(name: &[u8], value: &[u8]) -> FieldKind {
         if !value.iter().all(|&byte| byte >= 0x20 && byte != 0x7f || byte == b'\t') {
-            return Known::Malformed;
+            return FieldKind::Malformed;
         }
         match name {
-            b":method" => Known::Method,
-            b":scheme" => Known::Scheme,
-            b":path" => Known::Path,
-            b":authority" => Known::Authority,
-            b":status" => Known::Status,
-            b"content-type" => Known::ContentType,
-            b"content-length" => Known::ContentLength,
-            b"te" => Known::Te,
-            b"user-agent" => Known::UserAgent,
-            b"host" => Known::Host,
-            b"grpc-timeout" => Known::GrpcTimeout,
-            b"grpc-encoding" => Known::GrpcEncoding,
-            b"grpc-status" => Known::GrpcStatus,
-            b"grpc-message" => Known::GrpcMessage,
-            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => Known::Forbidden,
-            b"" => Known::Malformed,
-            _ if !name.iter().all(|&byte| is_name_byte(byte)) => Known::Malformed,
-            _ if name.ends_with(b"-bin") => Known::Binary,
-            _ if name.starts_with(b"grpc-") => Known::GrpcOther,
-            _ => Known::Other,
+            b":method" => FieldKind::Method,
+            b":scheme" => FieldKind::Scheme,
+            b":path" => FieldKind::Path,
+            b":authority" => FieldKind::Authority,
+            b":status" => FieldKind::Status,
+            b"content-type" => FieldKind::ContentType,
+            b"content-length" => FieldKind::ContentLength,
+            b"te" => FieldKind::Te,
+            b"user-agent" => FieldKind::UserAgent,
+            b"host" => FieldKind::Host,
+            b"grpc-timeout" => FieldKind::GrpcTimeout,
+            b"grpc-encoding" => FieldKind::GrpcEncoding,
+            b"grpc-status" => FieldKind::GrpcStatus,
+            b"grpc-message" => FieldKind::GrpcMessage,
+            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => {
+                FieldKind::Forbidden
+            }
+            b"" => FieldKind::Malformed,
+            _ if !name.iter().all(|&byte| is_name_byte(byte)) => FieldKind::Malformed,
+            _ if name.ends_with(b"-bin") => FieldKind::Binary,
+            _ if name.starts_with(b"grpc-") => FieldKind::GrpcOther,
+            _ => FieldKind::Other,
         }
     }
 
     pub(crate) fn is_pseudo(self) -> bool {
-        matches!(self, Known::Method | Known::Scheme | Known::Path | Known::Authority | Known::Status)
+        matches!(
+            self,
+            FieldKind::Method | FieldKind::Scheme | FieldKind::Path | FieldKind::Authority | FieldKind::Status
+        )
     }
 }
 
@@ -75,7 +80,7 @@ fn is_name_byte(byte: u8) -> bool {
 /// One field of a table.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub known: Known,
+    pub known: FieldKind,
     pub name: Bytes,
     pub value: Bytes,
 }
@@ -147,7 +152,7 @@ impl DynamicTable {
 macro_rules! static_table {
     ($(($known:ident, $name:literal, $value:literal),)*) => {
         pub(super) static STATIC: [Entry; 61] = [$(Entry {
-            known: Known::$known,
+            known: FieldKind::$known,
             name: Bytes::from_static($name.as_bytes()),
             value: Bytes::from_static($value.as_bytes()),
         }),*];

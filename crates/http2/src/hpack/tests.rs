@@ -8,7 +8,7 @@ use super::*;
 struct Fields(Vec<(String, String)>);
 
 impl HeaderSink for Fields {
-    fn field(&mut self, _: Known, name: Text<'_>, value: Text<'_>) {
+    fn field(&mut self, _: FieldKind, name: Text<'_>, value: Text<'_>) {
         let text = |text: Text<'_>| text.as_slice().iter().map(|&byte| char::from(byte)).collect();
         self.0.push((text(name), text(value)));
     }
@@ -161,23 +161,23 @@ fn rejects_malformed_blocks() {
 
 #[test]
 fn classifies_malformed_and_forbidden_fields() {
-    struct Kinds(Vec<Known>);
+    struct Kinds(Vec<FieldKind>);
     impl HeaderSink for Kinds {
-        fn field(&mut self, known: Known, _: Text<'_>, _: Text<'_>) {
+        fn field(&mut self, known: FieldKind, _: Text<'_>, _: Text<'_>) {
             self.0.push(known);
         }
     }
     let mut block = Vec::new();
     let mut encoder = Encoder::new();
-    let fields: [(&[u8], &[u8], Known); 8] = [
-        (b"Upper", b"x", Known::Malformed),
-        (b"a b", b"x", Known::Malformed),
-        (b"", b"x", Known::Malformed),
-        (b":other", b"x", Known::Malformed),
-        (b"fine", b"line\r\nbreak", Known::Malformed),
-        (b"connection", b"close", Known::Forbidden),
-        (b"fine", b"caf\xc3\xa9\t", Known::Other),
-        (b"grpc-trace-bin", b"x", Known::Binary),
+    let fields: [(&[u8], &[u8], FieldKind); 8] = [
+        (b"Upper", b"x", FieldKind::Malformed),
+        (b"a b", b"x", FieldKind::Malformed),
+        (b"", b"x", FieldKind::Malformed),
+        (b":other", b"x", FieldKind::Malformed),
+        (b"fine", b"line\r\nbreak", FieldKind::Malformed),
+        (b"connection", b"close", FieldKind::Forbidden),
+        (b"fine", b"caf\xc3\xa9\t", FieldKind::Other),
+        (b"grpc-trace-bin", b"x", FieldKind::Binary),
     ];
     for (name, value, _) in fields {
         encoder.field(&mut block, name, value, Indexing::Index);

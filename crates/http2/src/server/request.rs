@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::grpc;
-use crate::hpack::{HeaderSink, Known, Text};
+use crate::hpack::{FieldKind, HeaderSink, Text};
 use crate::{Code, Metadata, Status};
 
 /// The parsed headers or trailers of a request. A connection has one, and refills it for each header block.
@@ -67,14 +67,14 @@ impl RequestHead {
         }
     }
 
-    fn pseudo(&mut self, known: Known, value: Text<'_>) {
+    fn pseudo(&mut self, known: FieldKind, value: Text<'_>) {
         self.malformed |= self.has_fields;
         self.has_pseudo = true;
         let slot = match known {
-            Known::Method => &mut self.method,
-            Known::Scheme => &mut self.scheme,
-            Known::Path => &mut self.path,
-            Known::Authority => &mut self.authority,
+            FieldKind::Method => &mut self.method,
+            FieldKind::Scheme => &mut self.scheme,
+            FieldKind::Path => &mut self.path,
+            FieldKind::Authority => &mut self.authority,
             _ => {
                 self.malformed = true;
                 return;
@@ -85,34 +85,34 @@ impl RequestHead {
 }
 
 impl HeaderSink for RequestHead {
-    fn field(&mut self, known: Known, name: Text<'_>, value: Text<'_>) {
+    fn field(&mut self, known: FieldKind, name: Text<'_>, value: Text<'_>) {
         if known.is_pseudo() {
             return self.pseudo(known, value);
         }
         self.has_fields = true;
         let text = value.as_slice();
         match known {
-            Known::Other => return self.metadata.push(name.to_bytes(), value.to_bytes()),
-            Known::Binary => {
+            FieldKind::Other => return self.metadata.push(name.to_bytes(), value.to_bytes()),
+            FieldKind::Binary => {
                 self.reject_on_error(grpc::check_binary(name.as_slice(), text));
                 return self.metadata.push(name.to_bytes(), value.to_bytes());
             }
-            Known::ContentType => self.content_type(text),
+            FieldKind::ContentType => self.content_type(text),
             // Only validated; no handler sees it.
-            Known::Te => return self.malformed |= !matches!(text, b"" | b"trailers"),
-            Known::GrpcTimeout => {
+            FieldKind::Te => return self.malformed |= !matches!(text, b"" | b"trailers"),
+            FieldKind::GrpcTimeout => {
                 let timeout = grpc::parse_timeout(text);
                 self.timeout = timeout.as_ref().ok().copied().or(self.timeout);
                 self.reject_on_error(timeout.map(drop));
             }
-            Known::GrpcEncoding => self.encoding = (!matches!(text, b"" | b"identity")).then(|| value.to_bytes()),
-            Known::ContentLength => {
+            FieldKind::GrpcEncoding => self.encoding = (!matches!(text, b"" | b"identity")).then(|| value.to_bytes()),
+            FieldKind::ContentLength => {
                 let digits = text.iter().all(u8::is_ascii_digit).then(|| std::str::from_utf8(text));
                 let length = digits.and_then(|digits| digits.ok()?.parse().ok());
                 self.malformed |= length.is_none() || self.content_length.is_some_and(|before| Some(before) != length);
                 self.content_length = length;
             }
-            Known::Malformed | Known::Forbidden => self.malformed = true,
+            FieldKind::Malformed | FieldKind::Forbidden => self.malformed = true,
             _ => {}
         }
         if !self.is_grpc {

@@ -89,7 +89,7 @@ impl WriteGate {
     }
 
     /// Begins the wait for a write that is about to be submitted.
-    pub fn wait(&self, now: Duration, member: &Handles) -> PendingWrite {
+    pub fn begin_wait(&self, now: Duration, member: &Handles) -> PendingWrite {
         PendingWrite {
             started: now,
             deadline: now + self.request_timeout,

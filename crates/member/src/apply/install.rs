@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::RaftIndex;
 use backend::schema;
 use mvcc::LeaseSink;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use super::{Applier, ApplyError, ApplyOutcome};
 use crate::snapshot::{Incoming, ReceiveError};
@@ -34,7 +34,7 @@ impl Applier {
             "a snapshot of index {index} is not ahead of applied entry {}",
             self.last.0
         );
-        takes(Way::SnapshotInstalled);
+        mark(RecoveryPath::SnapshotInstalled);
         self.replace_state(incoming, opened)
             .map_err(|error| ApplyError::Snapshot { index: index.0, error })?;
         self.parts.consistent_index = self.parts.backend.consistent_index();
@@ -46,7 +46,7 @@ impl Applier {
         self.last_v3_6_entry = RaftIndex(0);
         self.next_version_check = Duration::ZERO;
         if let Some(compaction) = self.parts.writer.resume_compaction() {
-            takes(Way::CompactionReceived);
+            mark(RecoveryPath::CompactionReceived);
             outcome.compactions.push(compaction);
         }
         let cluster = &self.parts.cluster;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use backend::{Backend, Batch, Bucket, Committer, Options, schema};
 use mvcc::{LeaseSink, Store, StoreOptions, Writer};
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 use world::{DynDisk, OpenMode};
 
 use super::{Config, Note, OpenError, refuse, wal_scan};
@@ -63,7 +63,7 @@ pub(super) fn open(
         }
         None => {
             if had_wal {
-                takes(Way::DatabaseMissing);
+                mark(RecoveryPath::DatabaseMissing);
                 notes.push(Note::DatabaseMissing);
             }
             open_file(&file)?
@@ -83,7 +83,7 @@ pub(super) fn open(
             path: received.clone(),
             error,
         };
-        takes(Way::SwapFinished);
+        mark(RecoveryPath::SwapFinished);
         file.take_received(snapshot_index).map_err(disk_error)?;
         notes.push(Note::DatabaseSwapped { index: snapshot_index });
         opened = open_file(&file)?;
@@ -206,7 +206,7 @@ impl Database {
         })?;
         self.backend.append(std::mem::take(&mut self.pending));
         if skipped > 0 {
-            takes(Way::LeaseMissing);
+            mark(RecoveryPath::LeaseMissing);
             notes.push(Note::KeysWithoutLease(skipped));
         }
         Ok(opened)

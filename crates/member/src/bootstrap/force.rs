@@ -11,7 +11,7 @@
 
 use api::{ClusterId, MemberId};
 use wal::{Opened, WalBatch};
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use super::create::conf_entry;
 use super::database::Database;
@@ -33,7 +33,7 @@ pub(super) fn new_cluster(
     let mut commit = log.hard_state.commit.unwrap_or(0).max(applied);
     let mut state = replay::membership(config, &log.entries, applied, database)?;
     if state.removed.contains(&member.0) {
-        takes(Way::RemovalDropped);
+        mark(RecoveryPath::RemovalDropped);
         let mut kept = log.entries.partition_point(|entry| entry.index.unwrap_or(0) <= commit);
         state = replay::membership(config, &log.entries[..kept], applied, database)?;
         replay::check_not_removed(&state, member)?;
@@ -63,7 +63,7 @@ pub(super) fn new_cluster(
         hard_state: Some(&log.hard_state),
     })?;
     log.wal.sync()?;
-    takes(Way::ClusterForced);
+    mark(RecoveryPath::ClusterForced);
     let changed = entries.len();
     log.entries.append(&mut entries);
     notes.push(Note::ForcedNewCluster { kept, changed });

@@ -38,7 +38,7 @@ use crate::quota::Quota;
 use crate::replicate::Start;
 use crate::stats::Progress;
 use database::Database;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
@@ -199,7 +199,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let (mut database, scan) = database::open(disk, config, (had_wal, is_settled), &mut notes)?;
     clean_stop.withdraw()?;
     if is_settled {
-        takes(Way::CleanStop);
+        mark(RecoveryPath::CleanStop);
         notes.push(Note::CleanStop);
     }
     let mut initial_peers = Vec::new();
@@ -216,7 +216,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let member_id = MemberId(metadata.node_id.unwrap_or(0));
     let cluster_id = ClusterId(metadata.cluster_id.unwrap_or(0));
     if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
-        takes(Way::FirstStartCutOff);
+        mark(RecoveryPath::FirstStartCutOff);
     }
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
     replay::check_complete(config, &log, &snapshot, &database)?;
@@ -286,7 +286,7 @@ fn assemble(
     let (store, mut writer) = database.open_store(config, &mut leases, &mut notes)?;
     let unfinished_compaction = writer.resume_compaction();
     if unfinished_compaction.is_some() {
-        takes(Way::CompactionResumed);
+        mark(RecoveryPath::CompactionResumed);
     }
     let alarms = database.alarms()?;
     let auth = database.auth(config.auth_token_ttl)?;

@@ -5,7 +5,7 @@ use api::pb::raftpb::{self, EntryType};
 use api::pb::walpb;
 use prost::Message;
 use wal::Opened;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use super::database::Database;
 use super::{Config, OpenError, refuse};
@@ -54,7 +54,7 @@ pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: 
             .last()
             .is_some_and(|entry| entry.index.unwrap_or(0) > applied)
     {
-        takes(Way::EntriesRepeated);
+        mark(RecoveryPath::EntriesRepeated);
     }
     let members = membership(config, &log.entries[..committed], applied, database)?;
     check_not_removed(&members, member)?;

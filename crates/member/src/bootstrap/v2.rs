@@ -8,7 +8,7 @@ use api::pb::{raftpb, walpb};
 use backend::schema::StorageVersion;
 use wal::{SnapError, snap, v2store};
 use world::DynDisk;
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use super::database::Database;
 use super::replay::apply_conf_changes;
@@ -43,7 +43,7 @@ pub(super) fn reconcile(
                 is_learner: false,
                 ..member.clone()
             };
-            takes(Way::VoterCorrected);
+            mark(RecoveryPath::VoterCorrected);
             notes.push(Note::PromotedVoter(member.id()));
             database.put_member(member);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::raftpb::{self, Message};
 use api::{MemberId, RaftIndex, Term};
 use raft::{RawNode, Role};
-use world::recovery::{Way, takes};
+use world::recovery::{RecoveryPath, mark};
 
 use super::backlog::Backlog;
 use super::departure::Departure;
@@ -246,7 +246,7 @@ impl Replicator {
             .iter()
             .filter(|peer| peer.is_active && !peer.is_learner && peer.id != self.member);
         if let Some(best) = healthy.max_by_key(|peer| peer.matched) {
-            takes(Way::LeadershipGivenAway);
+            mark(RecoveryPath::LeadershipGivenAway);
             self.node.transfer_leader(best.id.0);
         }
     }

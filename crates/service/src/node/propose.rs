@@ -125,14 +125,14 @@ impl Node {
     /// periodically whether the write has timed out.
     async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
         let mut now = self.now();
-        let write = self.limits.write_gate().wait(now, &self.state);
+        let write = self.limits.write_gate().begin_wait(now, &self.state);
         let (waiter, mut receiver) = Waiter::new();
         self.proposals.waiters.register(id, waiter);
         let _cancel = CancelOnDrop { node: self, id };
         self.raft.execute_batched(command);
         loop {
             if let Ok(result) = tokio::time::timeout(write.next_check(now), &mut receiver).await {
-                self.recorder.stages.take_over(id, || self.now());
+                self.recorder.stages.end_send(id, || self.now());
                 return result.unwrap_or_else(|_| Err(Error::Stopped.into()));
             }
             now = self.now();

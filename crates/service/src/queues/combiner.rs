@@ -17,7 +17,7 @@ pub(crate) trait Machine: Send + 'static {
 
     /// Runs and removes all of `commands`, in order. If it can block, as on a WAL sync or a database commit, callers
     /// must leave those commands to the state machine's own thread.
-    fn take(&mut self, commands: &mut Vec<Self::Command>);
+    fn run_batch(&mut self, commands: &mut Vec<Self::Command>);
 }
 
 /// A state machine with its queue.
@@ -197,7 +197,7 @@ impl<C: Send + 'static> Combiner<C> {
             if batch.is_empty() {
                 break;
             }
-            machine.take(batch);
+            machine.run_batch(batch);
             assert!(batch.is_empty(), "a state machine did not take all commands");
         }
         drop(slot);
@@ -231,7 +231,7 @@ impl<C: Send + 'static> Claim<'_, C> {
         if !queue.waiting.is_empty() && is_suitable(&queue.waiting) {
             std::mem::swap(&mut queue.waiting, batch);
             drop(queue);
-            machine.take(batch);
+            machine.run_batch(batch);
         }
     }
 }

@@ -32,7 +32,7 @@ struct Model {
 impl Machine for Model {
     type Command = TestCommand;
 
-    fn take(&mut self, commands: &mut Vec<TestCommand>) {
+    fn run_batch(&mut self, commands: &mut Vec<TestCommand>) {
         assert!(!self.driven.swap(true, Ordering::SeqCst), "two threads drive concurrently");
         assert!(!commands.is_empty(), "stepped with an empty batch");
         for command in commands.drain(..) {
@@ -146,7 +146,7 @@ async fn commands_from_one_threads_tasks_form_one_batch() {
     struct Batches(tokio::sync::mpsc::UnboundedSender<Vec<u64>>);
     impl Machine for Batches {
         type Command = u64;
-        fn take(&mut self, commands: &mut Vec<u64>) {
+        fn run_batch(&mut self, commands: &mut Vec<u64>) {
             self.0.send(std::mem::take(commands)).expect("the test ended");
         }
     }
@@ -181,7 +181,7 @@ fn callers_do_not_wait_for_a_busy_driver() {
     }
     impl Machine for Slow {
         type Command = u64;
-        fn take(&mut self, commands: &mut Vec<u64>) {
+        fn run_batch(&mut self, commands: &mut Vec<u64>) {
             for command in commands.drain(..) {
                 self.started.send(command).expect("the test ended");
                 self.resume.recv().expect("the test ended");

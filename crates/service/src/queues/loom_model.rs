@@ -67,7 +67,7 @@ struct Recorder(mpsc::Sender<u8>);
 impl Machine for Recorder {
     type Command = u8;
 
-    fn take(&mut self, commands: &mut Vec<u8>) {
+    fn run_batch(&mut self, commands: &mut Vec<u8>) {
         commands.drain(..).for_each(|command| self.0.send(command).unwrap());
     }
 }

@@ -81,7 +81,7 @@ pub(super) struct Outputs {
 impl Machine for ApplyMachine {
     type Command = ApplyCommand;
 
-    fn take(&mut self, commands: &mut Vec<ApplyCommand>) {
+    fn run_batch(&mut self, commands: &mut Vec<ApplyCommand>) {
         for command in commands.drain(..) {
             if matches!(command, ApplyCommand::Entries(_)) {
                 self.outputs.wait_for_committer();
@@ -165,7 +165,7 @@ impl Outputs {
             ApplyEffect::Answer(response) => {
                 if let Some(waiter) = node.take_proposer(response.id) {
                     if !std::mem::replace(&mut self.has_responded, true) {
-                        node.recorder().stages.hand_off(response.id, node.now());
+                        node.recorder().stages.begin_send(response.id, node.now());
                     }
                     self.wakeups.proposal(waiter, response.result);
                 }

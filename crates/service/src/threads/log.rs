@@ -54,7 +54,7 @@ const MAX_WRITE_BYTES: usize = 4 << 20;
 impl Machine for LogMachine {
     type Command = LogCommand;
 
-    fn take(&mut self, commands: &mut Vec<LogCommand>) {
+    fn run_batch(&mut self, commands: &mut Vec<LogCommand>) {
         let Some(mut wal) = self.wal.take() else {
             return commands.clear();
         };

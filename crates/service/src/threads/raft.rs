@@ -43,7 +43,7 @@ impl Machine for RaftMachine {
 
     /// Steps the replicator, then runs its effects. Up to the next other input, all `Propose` commands (no admission)
     /// form one step, and all `Submit` commands (admission) the following one.
-    fn take(&mut self, commands: &mut Vec<RaftCommand>) {
+    fn run_batch(&mut self, commands: &mut Vec<RaftCommand>) {
         let now = self.node.now();
         self.replicator.set_time(now);
         let (mut proposals, mut writes) = (Vec::new(), Vec::new());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Endpoint, Options, Repeat};
+use client::{Client, Endpoint, Options, RetryPolicy};
 use config::Config;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
@@ -59,7 +59,7 @@ impl Collector {
                 scope_spans: vec![ScopeSpans { scope: Some(scope), spans }],
             }],
         };
-        if let Err(error) = client.unary::<()>(EXPORT, &request, Repeat::UnlessSent).await {
+        if let Err(error) = client.unary::<()>(EXPORT, &request, RetryPolicy::UnlessSent).await {
             let fields = [
                 field("address", &self.address),
                 field("spans", count),

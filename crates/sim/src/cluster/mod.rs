@@ -57,7 +57,7 @@ pub use options::{Operations, Options, Settings};
 pub use parts::{PARTS, shrink};
 pub use policies::Policies;
 pub use rng::SimRng;
-use world::recovery::Way;
+use world::recovery::RecoveryPath;
 
 /// Virtual time since the start of a run, in microseconds.
 pub type Micros = u64;
@@ -94,7 +94,7 @@ pub struct Report {
     /// How often each rare code path was reached.
     pub reached: BTreeMap<&'static str, u64>,
     /// How often each recovery path was taken.
-    pub recoveries: BTreeMap<Way, u64>,
+    pub recoveries: BTreeMap<RecoveryPath, u64>,
     /// How often each fault or operation occurred. The flag is true if it affected one member, not the cluster.
     pub happened: BTreeMap<(bool, &'static str), u64>,
 }

@@ -153,7 +153,7 @@ impl Incarnation {
         };
         let raw = bytes::Bytes::from([extra, raw].concat());
         let write = self.gate.submission(self.now, origin, None, (header, body, raw.clone()));
-        self.writes.insert(id, self.gate.wait(self.now, &self.handles));
+        self.writes.insert(id, self.gate.begin_wait(self.now, &self.handles));
         let mut write = write.map_err(stop)?;
         if let (Some(InjectedBug::NotCanonical), Content::Request(.., request)) = (self.injected, &mut write.content) {
             *request = raw;
