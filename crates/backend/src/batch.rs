@@ -90,7 +90,7 @@ impl Batch {
     /// # Panics
     /// For [`Bucket::Key`]: see [`Batch::put_revision`].
     pub fn put(&mut self, bucket: Bucket, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        assert!(bucket != Bucket::Key, "the key bucket takes revisions");
+        assert!(bucket != Bucket::Key, "the key bucket must be changed by revision");
         self.small.push(SmallOp {
             bucket,
             key: key.into(),
@@ -103,7 +103,7 @@ impl Batch {
     /// # Panics
     /// For [`Bucket::Key`]: see [`Batch::delete_revisions`].
     pub fn delete(&mut self, bucket: Bucket, key: impl Into<Bytes>) {
-        assert!(bucket != Bucket::Key, "the key bucket takes revisions");
+        assert!(bucket != Bucket::Key, "the key bucket must be changed by revision");
         self.small.push(SmallOp {
             bucket,
             key: key.into(),

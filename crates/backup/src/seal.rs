@@ -35,7 +35,7 @@ impl Recipients {
                 Err(_) if text.to_uppercase().starts_with("AGE-SECRET-KEY") => {
                     Err("this is a secret key: give the public one".to_owned())
                 }
-                Err(error) => Err(format!("{text}: {error}: a public key of age begins with age1")),
+                Err(error) => Err(format!("{text}: {error}: an age public key begins with age1")),
             }
         };
         let sorted: BTreeSet<String> = texts.iter().map(|text| text.to_lowercase()).collect();

@@ -48,7 +48,7 @@ impl Point {
 
 /// The first eight bytes of a SHA-256.
 pub fn short_hash(hash: Sha256) -> u64 {
-    u64::from_be_bytes(hash.finalize()[..8].try_into().expect("eight of 32 bytes"))
+    u64::from_be_bytes(hash.finalize()[..8].try_into().expect("a SHA-256 digest has at least 8 bytes"))
 }
 
 /// Whether an entry is unique to its cluster. Requests have IDs that include the time; a leader's empty entries and
@@ -78,7 +78,7 @@ impl Segment {
             marks: self.marks,
         };
         let mut out = FIRST_LINE.to_vec();
-        serde_json::to_writer(&mut out, &header).expect("numbers are JSON");
+        serde_json::to_writer(&mut out, &header).expect("the header serializes to JSON");
         out.push(b'\n');
         out.extend(compressed.unwrap_or(body));
         out.extend(crc32c::crc32c(&out).to_le_bytes());
@@ -135,7 +135,10 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
         }
     }
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    let compressed = encoder.write_all(body).and_then(|()| encoder.finish()).expect("a vector grows");
+    let compressed = encoder
+        .write_all(body)
+        .and_then(|()| encoder.finish())
+        .expect("writing to a Vec cannot fail");
     (compressed.len() < body.len()).then_some(compressed)
 }
 

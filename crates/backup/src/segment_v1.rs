@@ -92,7 +92,7 @@ impl Draft {
             times,
         };
         let mut out = FORMAT.to_vec();
-        serde_json::to_writer(&mut out, &header).expect("numbers are JSON");
+        serde_json::to_writer(&mut out, &header).expect("the header serializes to JSON");
         out.push(b'\n');
         out.extend_from_slice(&self.body);
         let crc = crc32c::crc32c(&out);
@@ -111,12 +111,12 @@ pub(crate) fn encode(entry: &Entry, out: &mut Vec<u8>) {
     };
     let len = u32::try_from(entry.encoded_len()).expect("an entry is smaller than 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
-    entry.encode(out).expect("a vector grows");
+    entry.encode(out).expect("writing to a Vec cannot fail");
 }
 
 fn digest(body: &[u8]) -> u64 {
     let hash = Sha256::digest(body);
-    u64::from_be_bytes(hash[..8].try_into().expect("eight of 32 bytes"))
+    u64::from_be_bytes(hash[..8].try_into().expect("a SHA-256 digest has at least 8 bytes"))
 }
 
 /// A decoded format 1 segment.
@@ -149,29 +149,29 @@ impl SegmentV1 {
     pub fn read(name: &LogName, bytes: &[u8]) -> Result<SegmentV1, Damage> {
         let Some(rest) = bytes.strip_prefix(FORMAT) else {
             return damage(match bytes.strip_prefix(ANY_FORMAT) {
-                Some(_) => "is of a format that this version does not know: read it with a newer one",
+                Some(_) => "has an unknown format version: read it with a newer release",
                 None if bytes.is_empty() => "is empty",
-                None => "does not begin as a piece of a log",
+                None => "is not a backup segment",
             });
         };
         let Some((checked, crc)) = bytes
             .split_last_chunk::<CRC_BYTES>()
             .filter(|(checked, _)| checked.len() >= FORMAT.len())
         else {
-            return damage("is cut off");
+            return damage("is truncated");
         };
         if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
-            return damage("is cut off, or its content has changed: the checksum is wrong");
+            return damage("is truncated or corrupt: the checksum is wrong");
         }
         let rest = &rest[..rest.len() - CRC_BYTES];
         let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
-            return damage("has no head");
+            return damage("has no header");
         };
         let (header, body) = (&rest[..end], &rest[end + 1..]);
-        let header: Header = serde_json::from_slice(header)
-            .map_err(|error| Damage(format!("has a head that can't be read: {error}")))?;
+        let header: Header =
+            serde_json::from_slice(header).map_err(|error| Damage(format!("has an invalid header: {error}")))?;
         if (header.first, header.last, digest(body)) != (name.first, name.last, name.digest) {
-            return damage("holds other entries than its name says");
+            return damage("does not hold the entries that its name describes");
         }
         Ok(SegmentV1 {
             entries: entries(header.first, header.last, body)?,
@@ -205,7 +205,7 @@ pub(crate) fn entries(first: u64, last: u64, mut body: &[u8]) -> Result<Vec<Entr
         };
         let entry = Entry::decode(entry).map_err(|error| Damage(format!("entry {next}: {error}")))?;
         if entry.index != Some(next) {
-            return damage(format!("holds entry {} in the place of {next}", entry.index.unwrap_or(0)));
+            return damage(format!("holds entry {} instead of {next}", entry.index.unwrap_or(0)));
         }
         entries.push(entry);
         (next, body) = (next + 1, rest);
@@ -254,9 +254,9 @@ mod tests {
             let mut changed = intact.clone();
             changed[at] ^= 0x10;
             assert!(SegmentV1::read(&name, &changed).is_err(), "byte {at} changed");
-            assert!(SegmentV1::read(&name, &intact[..at]).is_err(), "cut at byte {at}");
+            assert!(SegmentV1::read(&name, &intact[..at]).is_err(), "truncated at byte {at}");
         }
         let other = LogName { digest: 1, ..name };
-        assert!(SegmentV1::read(&other, &intact).is_err(), "a file under another's name");
+        assert!(SegmentV1::read(&other, &intact).is_err(), "another segment's content");
     }
 }

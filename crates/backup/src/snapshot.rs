@@ -57,10 +57,10 @@ pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()
     }
     let damage = |text: &str| Err(SnapshotError::Damage(Damage(text.to_owned())));
     if held < HASH_BYTES || image == 0 || !image.is_multiple_of(SECTOR) {
-        return damage("is cut off");
+        return damage("is truncated");
     }
     if hash.finalize()[..] != buffer[..HASH_BYTES] {
-        return damage("has changed since it was written: the hash is wrong");
+        return damage("is corrupt: the hash is wrong");
     }
     Ok(image)
 }
@@ -119,7 +119,10 @@ mod tests {
         };
         assert_eq!(read_back(&intact).unwrap(), (image.len() as u64, image));
         for cut in [0, 31, 32, 600, intact.len() - 512, intact.len() - 1] {
-            assert!(matches!(read_back(&intact[..cut]), Err(SnapshotError::Damage(_))), "cut at {cut}");
+            assert!(
+                matches!(read_back(&intact[..cut]), Err(SnapshotError::Damage(_))),
+                "truncated at {cut}"
+            );
         }
         for at in [0, CHUNK, intact.len() - 1] {
             let mut changed = intact.clone();

@@ -234,7 +234,7 @@ impl BucketSpiller<'_> {
             bucket.root = Child::Page(self.tree.spill(root, fill, spill));
         }
         let Child::Page(root) = bucket.root else {
-            unreachable!("a root is a node or a page")
+            unreachable!("the root must be a node or a page")
         };
         Ok(Some(BucketHeader { root, sequence }.encode().to_vec()))
     }
@@ -265,7 +265,7 @@ fn lay_out_freelist(spill: &mut Spill<'_>, freed: &[Run]) -> PageId {
     let freed_pages: u64 = freed.iter().map(|run| run.len).sum();
     // An upper bound: allocating the freelist's own pages can only shorten it.
     let max_ids = spill.freelist.free_pages() + spill.freelist.pending_pages() + freed_pages;
-    let bytes = freelist::stored_bytes(usize::try_from(max_ids).expect("a list of pages in memory"));
+    let bytes = freelist::stored_bytes(usize::try_from(max_ids).expect("the freelist length fits in usize"));
     let page_size = spill.page_size;
     let (id, image) = spill.allocate_image(bytes, 1);
     let overflow = (image.len() / page_size - 1) as u32;

@@ -19,7 +19,7 @@ pub enum CompactError {
     #[error(transparent)]
     Commit(#[from] CommitError),
     /// The destination exists.
-    #[error("{} exists already", .0.display())]
+    #[error("{} already exists", .0.display())]
     Exists(std::path::PathBuf),
 }
 

@@ -145,7 +145,7 @@ impl<'t> Cursor<'t> {
     /// Descends from the top of the stack to a leaf, through first or last children depending on the direction.
     #[inline]
     fn descend(&mut self) -> Result<(), PageError> {
-        while !self.stack.last().expect("never empty here").0.is_leaf {
+        while !self.stack.last().expect("the cursor stack is not empty").0.is_leaf {
             self.enter_child()?;
         }
         Ok(())
@@ -154,7 +154,7 @@ impl<'t> Cursor<'t> {
     #[inline]
     fn enter_child(&mut self) -> Result<(), PageError> {
         let version = self.bucket.version;
-        let (node, index) = self.stack.last().expect("never empty here");
+        let (node, index) = self.stack.last().expect("the cursor stack is not empty");
         if *index >= node.count {
             return Err(version.element_fault(node, *index));
         }
@@ -183,7 +183,7 @@ impl<'t> Cursor<'t> {
 
     #[inline]
     fn current(&mut self) -> Result<Option<Element<'t>>, PageError> {
-        let (node, index) = self.stack.last().expect("on an element");
+        let (node, index) = self.stack.last().expect("the cursor is positioned on an element");
         let leaf: Leaf<'t> = node.leaf(*index).ok_or_else(|| self.bucket.version.element_fault(node, *index))?;
         self.at_bucket = leaf.is_bucket();
         Ok(Some((leaf.key, if self.at_bucket { &[] } else { leaf.value })))

@@ -131,9 +131,9 @@ impl Db {
     /// # Panics
     /// If the database is read-only, or a deferred walk has not finished.
     pub fn begin_write(&self) -> WriteTx<'_> {
-        assert!(!self.options.read_only, "a write to a database opened for reading");
+        assert!(!self.options.read_only, "write transaction on a read-only database");
         let mut writer = self.writer.lock();
-        assert!(writer.deferred.is_none(), "a write before the free pages are known");
+        assert!(writer.deferred.is_none(), "write transaction before the freelist is loaded");
         let base = self.current();
         writer.release_pages(base.meta.txid);
         self.update_page_counts(&writer);

@@ -95,7 +95,7 @@ impl Freelist {
     /// If one of its pages is already free, because that page could be allocated twice.
     pub fn free_run(&mut self, run: Run) {
         let Run { mut start, mut len } = run;
-        assert!(len > 0, "an empty run");
+        assert!(len > 0, "the page run is empty");
         self.free_pages += len;
         if let Some((&before, &before_len)) = self.runs.range(..start).next_back() {
             assert!(before + before_len <= start, "page {start} freed twice");

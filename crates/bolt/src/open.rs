@@ -45,7 +45,7 @@ impl Db {
                 file.settle().map_err(disk_error(path, "sync"))?;
             }
             create_if_new(path, &*file, fresh_page_size)?;
-            disk.sync_name(path).map_err(disk_error(path, "sync its name"))?;
+            disk.sync_name(path).map_err(disk_error(path, "sync its directory entry"))?;
         }
         let len = file.len().map_err(disk_error(path, "length"))?;
         let metas = find_metas(path, &*file, len, disk.page_size())?;
@@ -104,7 +104,7 @@ impl Db {
             return Ok(false);
         };
         let version = &tx.version;
-        assert!(Arc::ptr_eq(version, &self.current()), "a transaction of another database");
+        assert!(Arc::ptr_eq(version, &self.current()), "the transaction belongs to another database");
         let reached = match tx.bucket(bucket)? {
             Some(bucket) => checked_walk(version, |walk| walk.resume(reached, bucket.root, visit))?,
             None => reached,
@@ -143,7 +143,7 @@ pub(crate) fn map_size(bytes: u64) -> usize {
         0..=GIB => bytes.max(32 << 10).next_power_of_two(),
         _ => bytes.next_multiple_of(GIB),
     };
-    usize::try_from(size).expect("a file that fits the address space")
+    usize::try_from(size).expect("the file fits in the address space")
 }
 
 /// The content of a new file.

@@ -64,7 +64,7 @@ impl ReadTx {
     /// # Errors
     /// A read of the file failed.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
-        assert!(at + out.len() as u64 <= self.size(), "a read beyond the end of the image");
+        assert!(at + out.len() as u64 <= self.size(), "read beyond the end of the image");
         crate::image::read(&self.version, at, out)
     }
 

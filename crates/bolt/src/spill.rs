@@ -386,7 +386,7 @@ fn header(id: PageId, flags: u16, count: usize, overflow: usize) -> Header {
     Header {
         id,
         flags,
-        count: u16::try_from(count).expect("a page of at most 65535 elements"),
-        overflow: u32::try_from(overflow).expect("a page of at most 2^32 pages"),
+        count: u16::try_from(count).expect("a page has at most 65535 elements"),
+        overflow: u32::try_from(overflow).expect("the overflow page count fits in u32"),
     }
 }

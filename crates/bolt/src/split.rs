@@ -24,7 +24,7 @@ pub(crate) fn split(
         // Peek at the sizes, because the first entry that does not fit starts the next page.
         let mut ahead = sizes.clone();
         while taken + 1 < count - from - MIN_KEYS {
-            let next = ahead.next().expect("as many sizes as entries");
+            let next = ahead.next().expect("every entry has a size");
             if taken >= MIN_KEYS && size + next > threshold {
                 break;
             }

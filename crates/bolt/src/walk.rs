@@ -10,7 +10,7 @@ pub(crate) struct PageSet(Vec<u64>);
 
 impl PageSet {
     pub fn new(mark: PageId) -> PageSet {
-        PageSet(vec![0; usize::try_from(mark.div_ceil(64)).expect("a page set of a mapped file")])
+        PageSet(vec![0; usize::try_from(mark.div_ceil(64)).expect("the length fits in usize")])
     }
 
     /// All pages below the mark except `ids`.

@@ -192,7 +192,7 @@ impl<'db> WriteTx<'db> {
     pub fn rollback(self) {}
 
     fn bucket_index(&self, bucket: BucketId) -> usize {
-        assert!(!self.buckets[bucket.0].deleted, "a deleted bucket is used");
+        assert!(!self.buckets[bucket.0].deleted, "use of a deleted bucket");
         bucket.0
     }
 

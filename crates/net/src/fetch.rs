@@ -143,7 +143,7 @@ impl Client {
         let (head, incoming) = self.send(url, call).await?.into_parts();
         let body = Limited::new(incoming, MAX_RESPONSE_BYTES).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() {
-                CallError::Answer(format!("an answer of more than {MAX_RESPONSE_BYTES} bytes"))
+                CallError::Answer(format!("the response is larger than {MAX_RESPONSE_BYTES} bytes"))
             } else {
                 CallError::Connection(explain(&*error))
             }

@@ -78,7 +78,7 @@ impl Wal {
         encoder.snapshot(&walpb::Snapshot::default());
         file.write_at(encoder.bytes(), 0).at("write to", &temporary)?;
         file.sync_data().at("sync", &temporary)?;
-        disk.sync_name(dir).at("sync the name of", dir)?;
+        disk.sync_name(dir).at("sync the directory entry of", dir)?;
         disk.rename(&temporary, &path).at("rename to", &path)?;
         disk.sync_dir(dir).at("sync", dir)?;
         let written_to = encoder.bytes().len() as u64;
@@ -145,7 +145,7 @@ impl Scanned {
         // A killed process may have left unsynced directory entries or records. The caller treats everything read here
         // as durable, so sync it first.
         disk.sync_dir(dir).at("sync", dir)?;
-        disk.sync_name(dir).at("sync the name of", dir)?;
+        disk.sync_name(dir).at("sync the directory entry of", dir)?;
 
         let mut records = if is_settled {
             Records::at_start(files)

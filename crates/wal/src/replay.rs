@@ -120,7 +120,7 @@ pub(crate) fn decode_entry(record: &Record, records: &Records) -> Result<Entry, 
     let kind = *entry.r#type.get_or_insert(0);
     // The CRC does not cover the record type, so this may be a hard state with a corrupt type byte.
     if EntryType::try_from(kind).is_err() {
-        return Err(undecodable("an entry", format!("there is no entry type {kind}"), record, records));
+        return Err(undecodable("an entry", format!("unknown entry type {kind}"), record, records));
     }
     if kind != EntryType::EntryNormal as i32 && entry.data.is_none() {
         return Err(undecodable(

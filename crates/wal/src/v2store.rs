@@ -277,7 +277,7 @@ fn children(node: Option<&Value>) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 fn parse_id(text: &str) -> Result<u64, DecodeError> {
-    u64::from_str_radix(text, 16).map_err(|_| DecodeError(format!("{text:?} is no member id")))
+    u64::from_str_radix(text, 16).map_err(|_| DecodeError(format!("{text:?} is not a member id")))
 }
 
 fn value_of<'v>(node: &'v Value, what: &str) -> Result<&'v str, DecodeError> {

@@ -27,7 +27,7 @@ pub struct DirectoryStore {
 
 impl DirectoryStore {
     pub fn new(url: &Url) -> Result<DirectoryStore, String> {
-        let root = url.to_file_path().map_err(|()| "this is no path of this machine".to_owned())?;
+        let root = url.to_file_path().map_err(|()| "the URL is not a local file path".to_owned())?;
         Ok(DirectoryStore { root })
     }
 

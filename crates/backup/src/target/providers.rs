@@ -44,7 +44,7 @@ pub fn open(location: &mut Location) -> Result<Cloud, String> {
         .url
         .host_str()
         .filter(|name| !name.is_empty())
-        .ok_or("it names no bucket")?
+        .ok_or("the URL has no bucket name")?
         .to_owned();
     let segments: Vec<&str> = location.url.path().split('/').filter(|segment| !segment.is_empty()).collect();
     let encoded = segments.join("/");
@@ -120,7 +120,7 @@ fn s3(location: &mut Location, bucket: &str, instance: bool) -> Built {
     let sse = sse.or_else(|| key_id.is_some().then(|| "aws:kms".to_owned()));
     for (key, value) in [("aws_server_side_encryption", sse), ("aws_sse_kms_key_id", key_id)] {
         if let Some(value) = value {
-            builder = builder.with_config(key.parse().expect("a key of the library"), value);
+            builder = builder.with_config(key.parse().expect("object_store knows this config key"), value);
         }
     }
     Ok(Box::new(builder.build().map_err(|error| error.to_string())?))

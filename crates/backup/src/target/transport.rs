@@ -86,7 +86,7 @@ impl Transport {
         let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let mut routes = self.routes.lock().expect("a panic ends the process");
+        let mut routes = self.routes.lock().expect("the lock is not poisoned: a panic aborts the process");
         let route = routes.entry((is_tls, host.clone(), port)).or_insert_with(|| {
             if is_tls {
                 let (tls, target) = (self.tls.clone(), client::Target::Tcp { host, port });

@@ -132,7 +132,7 @@ impl Script {
         let found = read_all(&db.begin_read());
         assert!(
             found.entries.contains_key(&b"after"[..]),
-            "{context}, then a power cut: a commit is gone"
+            "{context}, then a power cut: a commit was lost"
         );
     }
 }

@@ -21,7 +21,7 @@ impl PinnedReader {
     fn verify(&self) {
         assert!(
             read_all(&self.tx) == self.model,
-            "commit {} has changed under its reader",
+            "commit {} changed while it was being read",
             self.tx.txid()
         );
         let report = self.tx.check();

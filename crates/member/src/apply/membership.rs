@@ -62,7 +62,7 @@ impl Applier {
         if !known {
             return Err(ApplyError::Entry {
                 index: entry.index.0,
-                problem: format!("attributes for {:x}, which never was a member", set.member_id),
+                problem: format!("attributes for {:x}, which was never a member", set.member_id),
             });
         }
         if set.member_id == self.parts.cluster.local_id().0 {

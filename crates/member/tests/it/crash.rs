@@ -244,7 +244,7 @@ impl Run {
         let mut node = self.restart();
         for _ in 0..incarnations {
             let in_flight = self.run_until_power_loss(&mut node);
-            assert!(self.disk.is_off(), "seed {}: stopped with the power on", self.seed);
+            assert!(self.disk.is_off(), "seed {}: stopped without a power loss", self.seed);
             drop(node);
             node = self.restart();
             let found = member_state(&mut node);

@@ -243,7 +243,7 @@ fn nospace_is_cleared_when_there_is_room_again() {
         }
     };
     advance(&mut node, 60);
-    assert!(node.parts.alarms.no_space(), "without room it stays");
+    assert!(node.parts.alarms.no_space(), "the alarm stays while there is no free space");
     let delete = pb::DeleteRangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from(vec![full.expect("it is full once")]),

@@ -120,7 +120,7 @@ fn a_member_recovers_from_its_wal_alone() {
     let mut node = Node::start(&disk, &config, 1).expect("starts");
     put(&mut node, "k");
     node.stop().expect("stops");
-    disk.remove_dir_all(&config.data_dir).expect("the disk of the data is gone");
+    disk.remove_dir_all(&config.data_dir).expect("the data disk is lost");
     assert!(holds(&Node::start(&disk, &config, 2).expect("starts again"), "k"));
 }
 

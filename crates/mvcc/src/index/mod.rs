@@ -281,7 +281,7 @@ impl KeyIndex {
         mut slice: impl FnMut(&State, &[u8], Option<&[u8]>, bool) -> Walk,
     ) {
         let end = match range.until {
-            Until::Single => unreachable!("single keys are looked up"),
+            Until::Single => unreachable!("single keys use a point lookup"),
             Until::Before(end) if end <= range.from => return,
             Until::Before(end) => Some(end),
             Until::Unbounded => None,

@@ -32,7 +32,7 @@ pub enum KeyError {
     Missing,
     #[error("auth: public and private keys don't match")]
     Mismatch,
-    #[error("auth: {0} is no key for {1}")]
+    #[error("auth: {0} is not a valid key for {1}")]
     Unusable(&'static str, &'static str),
 }
 
@@ -215,8 +215,9 @@ impl Jwt {
             let text = "auth: token signing attempted with verify-only key";
             return Err(Status::new(Code::Unknown, text));
         };
-        let part =
-            |json: Result<Vec<u8>, serde_json::Error>| URL_SAFE_NO_PAD.encode(json.expect("plain structs have JSON"));
+        let part = |json: Result<Vec<u8>, serde_json::Error>| {
+            URL_SAFE_NO_PAD.encode(json.expect("plain structs always serialize"))
+        };
         let header = Header {
             alg: self.method.name.to_owned(),
             typ: "JWT".into(),

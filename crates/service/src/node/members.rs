@@ -207,7 +207,7 @@ impl Node {
             }
             other => Err(Status::new(
                 Code::Internal,
-                format!("a change of members was answered with {other:?}"),
+                format!("unexpected response to a membership change: {other:?}"),
             )),
         }
     }

@@ -58,7 +58,7 @@ impl Node {
         request: Request,
         raw: Bytes,
     ) -> Result<Response, Status> {
-        let body = request.body().expect("a write has a body");
+        let body = request.body().expect("a write request has a body");
         AuditedCall::with_current(|call| call.select(&request));
         if self.auth().is_enabled() {
             self.protect_settings(caller, &request).await?;

@@ -188,7 +188,7 @@ impl Peers {
         match response.text().as_str() {
             "true" => Ok(true),
             "false" => Ok(false),
-            other => Err(CallError::Answer(format!("{url}: neither true nor false: {other}"))),
+            other => Err(CallError::Answer(format!("{url}: expected true or false, got: {other}"))),
         }
     }
 

@@ -64,7 +64,7 @@ impl fmt::Display for PeerIdentity {
                 let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
                 write!(out, "a member of another cluster, {} ({})", cluster.id, names.join(", "))
             }
-            PeerIdentity::ClientPort => out.write_str("the client port of an etcd, not a peer port"),
+            PeerIdentity::ClientPort => out.write_str("an etcd client port, not a peer port"),
         }
     }
 }

@@ -124,7 +124,7 @@ impl CommitThread {
             Err(error) => return failed(&error),
         };
         let Some(transport) = self.node.transport() else {
-            return failed(&"the transport is not there yet");
+            return failed(&"the peer transport has not started yet");
         };
         message.snapshot = Some(outgoing.snapshot().clone());
         let (writer, image) = peer::image(outgoing.image_size());

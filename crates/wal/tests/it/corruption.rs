@@ -298,7 +298,10 @@ fn last_segment_opens_after_any_truncation() {
     for len in 0..intact[&last].len() {
         let mut files = intact.clone();
         files.get_mut(&last).unwrap().truncate(len);
-        assert!(check_corrupt_wal(&files, &written, &format!("cut to {len}")), "cut to {len}");
+        assert!(
+            check_corrupt_wal(&files, &written, &format!("truncated to {len}")),
+            "truncated to {len}"
+        );
     }
 }
 
@@ -390,7 +393,7 @@ fn corrupt_snapshot_files_are_rejected() {
         assert!(error.to_string().contains("0000000000000007.snap"), "{at}: {error}");
     };
     for len in 0..intact.len() {
-        assert_rejected(intact[..len].to_vec(), &format!("cut to {len}"));
+        assert_rejected(intact[..len].to_vec(), &format!("truncated to {len}"));
     }
     for at in 0..intact.len() {
         let mut content = intact.clone();
