@@ -308,7 +308,7 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
         let Some(reached) = walked else {
             return Ok(Freelist::default());
         };
-        mark(RecoveryPath::FreePagesFound);
+        world::recovery::mark(RecoveryPath::FreePagesFound);
         reached
     } else {
         let ids = read_stored(version)?;

@@ -79,7 +79,7 @@ impl crate::admission::gate::WriteGate {
     pub fn wait(
         &self,
         now: std::time::Duration,
-        member: &crate::apply::Handles,
+        member: &crate::handles::Handles,
     ) -> crate::admission::gate::PendingWrite {
         self.begin_wait(now, member)
     }

@@ -52,9 +52,9 @@ impl ResponseHead {
 }
 
 impl HeaderSink for ResponseHead {
-    fn field(&mut self, known: FieldKind, _name: Text<'_>, value: Text<'_>) {
+    fn field(&mut self, kind: FieldKind, _name: Text<'_>, value: Text<'_>) {
         let text = value.as_slice();
-        match known {
+        match kind {
             FieldKind::Status => {
                 self.malformed |= self.http_status.is_some();
                 self.http_status = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
@@ -67,7 +67,7 @@ impl HeaderSink for ResponseHead {
             }
             FieldKind::GrpcMessage => self.message = grpc::decode_message(text),
             FieldKind::Malformed | FieldKind::Forbidden => self.malformed = true,
-            known if known.is_pseudo() => self.malformed = true,
+            kind if kind.is_pseudo() => self.malformed = true,
             _ => {}
         }
     }

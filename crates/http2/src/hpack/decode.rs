@@ -52,7 +52,7 @@ impl<'a> Text<'a> {
 
 /// Receives the fields of a block, in order.
 pub(crate) trait HeaderSink {
-    fn field(&mut self, known: FieldKind, name: Text<'_>, value: Text<'_>);
+    fn field(&mut self, kind: FieldKind, name: Text<'_>, value: Text<'_>);
 }
 
 /// The HPACK state for a connection's incoming headers.
@@ -93,7 +93,7 @@ impl Decoder {
                 let index = integer(&mut block, 7)?;
                 let entry = self.entry(index)?;
                 if within_limit && entry.size() <= remaining {
-                    sink.field(entry.known, Text::shared(&entry.name), Text::shared(&entry.value));
+                    sink.field(entry.kind, Text::shared(&entry.name), Text::shared(&entry.value));
                 }
                 entry.size()
             } else if first & 0xe0 == 0x20 {
@@ -134,22 +134,22 @@ impl Decoder {
         };
         string(block, &mut self.value)?;
         let name = from_table.as_ref().map_or(Text::plain(&self.name), Text::shared);
-        let known = FieldKind::of(name.as_slice(), &self.value);
+        let kind = FieldKind::of(name.as_slice(), &self.value);
         let size = name.as_slice().len() + self.value.len() + 32;
         let emit = within_limit && size <= remaining;
         if !indexed {
             if emit {
-                sink.field(known, name, Text::plain(&self.value));
+                sink.field(kind, name, Text::plain(&self.value));
             }
             return Ok(size);
         }
         let entry = Entry {
-            known,
+            kind,
             name: name.to_bytes(),
             value: Bytes::copy_from_slice(&self.value),
         };
         if emit {
-            sink.field(known, Text::shared(&entry.name), Text::shared(&entry.value));
+            sink.field(kind, Text::shared(&entry.name), Text::shared(&entry.value));
         }
         self.table.insert(entry);
         Ok(size)

@@ -89,7 +89,7 @@ impl Encoder {
         string(out, value);
         if indexing == Indexing::Index {
             self.table.insert(Entry {
-                known: FieldKind::Other,
+                kind: FieldKind::Other,
                 name: Bytes::copy_from_slice(name),
                 value: Bytes::copy_from_slice(value),
             });

@@ -80,7 +80,7 @@ fn is_name_byte(byte: u8) -> bool {
 /// One field of a table.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub known: FieldKind,
+    pub kind: FieldKind,
     pub name: Bytes,
     pub value: Bytes,
 }
@@ -150,9 +150,9 @@ impl DynamicTable {
 }
 
 macro_rules! static_table {
-    ($(($known:ident, $name:literal, $value:literal),)*) => {
+    ($(($kind:ident, $name:literal, $value:literal),)*) => {
         pub(super) static STATIC: [Entry; 61] = [$(Entry {
-            known: FieldKind::$known,
+            kind: FieldKind::$kind,
             name: Bytes::from_static($name.as_bytes()),
             value: Bytes::from_static($value.as_bytes()),
         }),*];

@@ -163,8 +163,8 @@ fn rejects_malformed_blocks() {
 fn classifies_malformed_and_forbidden_fields() {
     struct Kinds(Vec<FieldKind>);
     impl HeaderSink for Kinds {
-        fn field(&mut self, known: FieldKind, _: Text<'_>, _: Text<'_>) {
-            self.0.push(known);
+        fn field(&mut self, kind: FieldKind, _: Text<'_>, _: Text<'_>) {
+            self.0.push(kind);
         }
     }
     let mut block = Vec::new();
@@ -184,7 +184,7 @@ fn classifies_malformed_and_forbidden_fields() {
     }
     let mut kinds = Kinds(Vec::new());
     assert_eq!(Decoder::new(4096).decode(&block, 1 << 20, &mut kinds), Ok(true));
-    assert_eq!(kinds.0, fields.map(|(_, _, known)| known));
+    assert_eq!(kinds.0, fields.map(|(_, _, kind)| kind));
 }
 
 #[test]

@@ -67,10 +67,10 @@ impl RequestHead {
         }
     }
 
-    fn pseudo(&mut self, known: FieldKind, value: Text<'_>) {
+    fn pseudo(&mut self, kind: FieldKind, value: Text<'_>) {
         self.malformed |= self.has_fields;
         self.has_pseudo = true;
-        let slot = match known {
+        let slot = match kind {
             FieldKind::Method => &mut self.method,
             FieldKind::Scheme => &mut self.scheme,
             FieldKind::Path => &mut self.path,
@@ -85,13 +85,13 @@ impl RequestHead {
 }
 
 impl HeaderSink for RequestHead {
-    fn field(&mut self, known: FieldKind, name: Text<'_>, value: Text<'_>) {
-        if known.is_pseudo() {
-            return self.pseudo(known, value);
+    fn field(&mut self, kind: FieldKind, name: Text<'_>, value: Text<'_>) {
+        if kind.is_pseudo() {
+            return self.pseudo(kind, value);
         }
         self.has_fields = true;
         let text = value.as_slice();
-        match known {
+        match kind {
             FieldKind::Other => return self.metadata.push(name.to_bytes(), value.to_bytes()),
             FieldKind::Binary => {
                 self.reject_on_error(grpc::check_binary(name.as_slice(), text));
