@@ -7,7 +7,7 @@ use client::{Client, Options};
 use pb::watch_request::RequestUnion;
 
 use testkit::cluster::{Cluster, PUT, RANGE};
-use testkit::wait::WAIT_TIMEOUT;
+use testkit::wait::{WAIT_TIMEOUT, until};
 
 fn client(cluster: &Cluster, index: usize, require_leader: bool) -> Client {
     let endpoint = format!("http://127.0.0.1:{}", cluster.specs[index].client_port);
@@ -48,6 +48,19 @@ async fn only_require_leader_clients_fail_fast_without_a_leader() {
     let (_default_requests, mut default_watch) = watch(&default_client, "after").await;
     cluster.kill(leader);
     cluster.kill(other);
+    let has_no_leader = async || {
+        let status = default_client.status(&pb::StatusRequest {}).await.expect("a status");
+        if status.leader == 0 {
+            Ok(())
+        } else {
+            Err(format!("{:x} leads", status.leader))
+        }
+    };
+    until(has_no_leader, String::new).await;
+    // A stall, as on a busy host: three election timeouts pass, but Raft does not tick.
+    cluster.freeze(survivor);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.thaw(survivor);
 
     let ended = tokio::time::timeout(WAIT_TIMEOUT, strict_watch.message())
         .await
@@ -57,8 +70,11 @@ async fn only_require_leader_clients_fail_fast_without_a_leader() {
         key: "after".into(),
         ..Default::default()
     };
-    let at_once = tokio::time::timeout(Duration::from_secs(4), leader_required.put(&put)).await;
-    assert_eq!(at_once.expect("no wait").expect_err("no leader").message, "etcdserver: no leader");
+    // An admitted put would end with a timeout instead.
+    assert_eq!(
+        leader_required.put(&put).await.expect_err("no leader").message,
+        "etcdserver: no leader"
+    );
     let get = pb::RangeRequest {
         key: "before".into(),
         ..Default::default()
@@ -82,4 +98,9 @@ async fn only_require_leader_clients_fail_fast_without_a_leader() {
     cluster.put(survivor, "after", "2").await;
     let event = default_watch.message().await.expect("the stream is open").expect("an event");
     assert_eq!(event.events[0].kv.as_ref().expect("a key").key, "after");
+
+    // The past outage does not end a new watch that requires a leader.
+    let (_requests, mut strict_watch) = watch(&leader_required, "after").await;
+    cluster.put(survivor, "after", "3").await;
+    assert!(strict_watch.message().await.expect("the stream is open").is_some());
 }

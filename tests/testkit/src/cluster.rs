@@ -169,6 +169,10 @@ impl Cluster {
         self.members[index].as_ref().expect("the member is running").signal("-STOP");
     }
 
+    pub fn thaw(&self, index: usize) {
+        self.members[index].as_ref().expect("the member is running").signal("-CONT");
+    }
+
     pub fn restart(&mut self, index: usize) {
         self.members[index] = Some(self.specs[index].spawn());
     }

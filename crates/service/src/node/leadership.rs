@@ -10,7 +10,7 @@ use member::cluster::Member;
 use member::lessor::call::RETRY_INTERVAL;
 use member::replicate::Input;
 use telemetry::log::{self, field};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::Node;
 use crate::queues::RaftCommand;
@@ -20,22 +20,14 @@ use crate::queues::RaftCommand;
 const MAX_NO_LEADER_CHECKS: u32 = 3;
 
 /// Notifications about leadership. The leader's ID is in `Progress`.
+#[derive(Default)]
 pub struct Leadership {
-    /// True after [`MAX_NO_LEADER_CHECKS`] consecutive checks without a leader.
-    lost: watch::Sender<bool>,
+    /// A check has found no leader, [`MAX_NO_LEADER_CHECKS`] times in a row. It is not kept, so that a stream that opens
+    /// under the next leader is not cancelled.
+    lost: Notify,
     /// This member has become the leader.
     elected: Notify,
     changed: Notify,
-}
-
-impl Default for Leadership {
-    fn default() -> Leadership {
-        Leadership {
-            lost: watch::Sender::new(false),
-            elected: Notify::new(),
-            changed: Notify::new(),
-        }
-    }
 }
 
 impl Leadership {
@@ -57,21 +49,20 @@ impl Leadership {
 
     /// Completes when there has been no leader for several election timeouts.
     pub async fn wait_lost(&self) {
-        let mut lost = self.lost.subscribe();
-        // Cannot fail: `self` owns the sender.
-        let _ = lost.wait_for(|lost| *lost).await;
+        self.lost.notified().await;
     }
 }
 
 /// Checks for a leader once per election timeout, on behalf of [`Leadership::wait_lost`].
 pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
     let mut leaderless_checks = 0;
-    let mut ticks = tokio::time::interval(election_timeout);
     loop {
-        ticks.tick().await;
+        tokio::time::sleep(election_timeout).await;
         leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
-        let lost = leaderless_checks >= MAX_NO_LEADER_CHECKS;
-        node.leadership.lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
+        // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
+        if leaderless_checks >= MAX_NO_LEADER_CHECKS && !node.progress().expects_leader() {
+            node.leadership.lost.notify_waiters();
+        }
     }
 }
 
@@ -201,11 +192,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiters_see_an_earlier_election_and_leader_loss() {
+    async fn a_waiter_sees_an_earlier_election() {
         let leadership = Leadership::default();
         leadership.notify_elected();
         leadership.wait_elected().await;
-        leadership.lost.send_replace(true);
-        leadership.wait_lost().await;
     }
 }
