@@ -13,7 +13,7 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 
 use testkit::member::MemberSpec;
-use testkit::requests::{call, connect};
+use testkit::requests::{call, connect, gofail};
 use testkit::wait::until;
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
@@ -91,6 +91,31 @@ async fn a_lock_passes_to_the_next_live_waiter() {
     assert_eq!(&held.key[..], b"m/23");
     assert_eq!(queue(&client, "m").await, ["m/23"]);
     assert!(member.terminate().success());
+}
+
+#[tokio::test]
+async fn a_holder_that_cancels_another_lock_call_keeps_the_lock() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (spec, failpoints) = crate::disk::with_failpoints(dir.path());
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    grant_leases(&client, &[0x21]).await;
+    let _: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
+    // Each call expires before its transaction is committed.
+    gofail(&failpoints, "PUT", "/walBeforeSync", "sleep(40)");
+    for _ in 0..20 {
+        let (timeout, request) = (Some(Duration::from_millis(10)), Encoded::message(&lock_request(0x21)));
+        let result = client.unary(LOCK, &Metadata::new(), timeout, request).await;
+        assert!(result.is_err());
+    }
+    // These commit after the calls above, and after any deletion that those cause.
+    grant_leases(&client, &[0x22, 0x23]).await;
+    let range = pb::RangeRequest {
+        key: "m/21".into(),
+        ..Default::default()
+    };
+    let found: pb::RangeResponse = call(&client, "/etcdserverpb.KV/Range", &range).await.expect("a range");
+    assert_eq!(found.kvs.first().map(|kv| kv.create_revision), Some(2));
 }
 
 /// The lease is revoked while its owner waits for the lock.

@@ -182,6 +182,8 @@ impl Session {
             let was_holder = entry.is_first && entry.existing.is_some();
             let (key, create_revision) = (entry.key.clone(), entry.create_revision);
             let waited = tokio::select! {
+                // A holder's wait is already over, and must not count as cancelled.
+                biased;
                 waited = self.wait_for_older(&name, &entry) => waited,
                 () = sender.closed() => Err(Status::new(Code::Canceled, "context canceled")),
             };
