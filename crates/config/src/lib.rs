@@ -14,6 +14,7 @@ pub mod help;
 mod listeners;
 mod load;
 mod retention;
+mod secrets;
 mod settings;
 mod srv;
 pub mod startup;
@@ -31,12 +32,4 @@ pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
 pub use yaml::{FileError, parse as parse_file};
 
-/// The command line for the log and `/debug/vars`, with the credentials in `--backup-to` redacted.
-pub fn shown_arguments(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    let mut follows_flag = false;
-    let show = |word: String| {
-        let is_url = std::mem::replace(&mut follows_flag, word.ends_with("-backup-to")) || word.contains("-backup-to=");
-        if is_url { backup::target::redact(&word) } else { word }
-    };
-    arguments.map(show).collect()
-}
+pub use secrets::shown_arguments;

@@ -49,11 +49,7 @@ pub(super) fn apply(config: &mut Config, environment: &[(String, String)]) -> Re
         match flag.set(config, value) {
             Ok(()) => {
                 config.set.insert(flag.name);
-                let value = if flag.name == "backup-to" {
-                    &backup::target::redact(value)
-                } else {
-                    value
-                };
+                let value = super::secrets::shown_value(flag.name, value);
                 log::info(
                     "recognized and used environment variable",
                     &[field("variable-name", &variable), field("variable-value", value)],
