@@ -3,7 +3,7 @@
 use api::{Code, Status};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bcrypt::{BcryptError, Version};
+use bcrypt::Version;
 use bytes::Bytes;
 
 /// The default of `--bcrypt-cost`.
@@ -14,10 +14,13 @@ pub const DEFAULT_COST: u32 = 10;
 /// # Errors
 /// The password is too long for bcrypt, which uses only 72 bytes. The message is Go's.
 pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, Status> {
-    match bcrypt::non_truncating_hash_with_salt(password, cost, salt) {
+    // The crate's own check counts the terminating zero byte, so it would reject 72 bytes, which Go accepts.
+    if password.len() > 72 {
+        return Err(Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
+    }
+    match bcrypt::hash_with_salt(password, cost, salt) {
         // Go writes the prefix `$2a$`, and its old versions read no newer one.
         Ok(parts) => Ok(parts.format_for_version(Version::TwoA)),
-        Err(BcryptError::Truncation(_)) => Err(Status::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes")),
         Err(error) => Err(Status::new(Code::Unknown, error.to_string())),
     }
 }
@@ -60,6 +63,8 @@ mod tests {
             hash(&"x".repeat(73), 4, [0; 16]).unwrap_err().message,
             "bcrypt: password length exceeds 72 bytes"
         );
+        let longest = hash(&"x".repeat(72), 4, [0; 16]).unwrap();
+        assert!(matches(&"x".repeat(72), longest.as_bytes()) && !matches(&"x".repeat(71), longest.as_bytes()));
         assert_eq!(from_request("", &to_request(&stored), 9).unwrap(), stored);
         assert_eq!(from_request("", "", 9).unwrap(), "");
         assert_eq!(from_request("", "?", 9), None);
