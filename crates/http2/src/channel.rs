@@ -103,7 +103,7 @@ impl Shared {
         if state.receiver_dropped || state.incoming_end.is_some() {
             return true;
         }
-        state.incoming_bytes += message.len();
+        state.incoming_bytes += queued_size(&message);
         state.incoming.push_back(message);
         let waker = state.receiver.take();
         state.window_withheld = state.incoming_bytes > self.incoming_limit;
@@ -179,6 +179,11 @@ impl Shared {
     }
 }
 
+/// Includes the queue's entry, so that empty messages also fill the queue.
+fn queued_size(message: &Bytes) -> usize {
+    message.len() + size_of::<Bytes>()
+}
+
 fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();
@@ -204,7 +209,7 @@ impl MessageReceiver {
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         let mut state = self.shared.state.lock();
         if let Some(message) = state.incoming.pop_front() {
-            state.incoming_bytes -= message.len();
+            state.incoming_bytes -= queued_size(&message);
             if state.window_withheld && state.incoming_bytes <= self.shared.incoming_limit / 2 {
                 state.window_withheld = false;
                 drop(state);
@@ -366,5 +371,14 @@ impl Drop for MessageSender {
         if last {
             self.shared.notify();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn empty_messages_exhaust_the_receive_capacity() {
+        let shared = super::Shared::new(1000, 1000);
+        assert!((0..1000).any(|_| !shared.push(bytes::Bytes::new())));
     }
 }
