@@ -298,11 +298,13 @@ stage previous release build "the previous release" "" "history" "$rust git"
 stage_previous() {
   local source=$cache/$previous_release
   [[ -d $source ]] || git archive --prefix="$previous_release/" "$previous_release" | tar --extract --directory "$cache"
-  (cd "$source" && QUORATE_COMMIT=$previous_release CARGO_TARGET_DIR=target cargo build --release --locked --package={etcd,etcdctl,etcdutl})
+  # The test needs its behaviour, not its speed.
+  (cd "$source" && QUORATE_COMMIT=$previous_release CARGO_TARGET_DIR=target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+    cargo build --locked --package={etcd,etcdctl,etcdutl})
 }
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
-stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/$previous_release/target/release"; }
+stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/$previous_release/target/debug"; }
 
 stage fresh-seeds release test "simulation and fuzzing with new seeds" "tools" "" ""
 stage_fresh_seeds() {
