@@ -1,5 +1,5 @@
-//! Markers for recovery paths ([`RecoveryPath`]): code that runs only after an earlier failure. The simulator counts them, to
-//! check that every path is exercised. In production, a marker compiles to nothing.
+//! Markers for recovery paths: code that runs only after an earlier failure. The simulator counts them, to check that
+//! every path is exercised. In production, a marker compiles to nothing.
 
 pub use crate::deprecated::recovery::*;
 
@@ -48,7 +48,7 @@ recovery_paths! {
     VoterCorrected: "member", "a voter that the database calls a learner is corrected";
     LeaseMissing: "member", "keys name a lease that is not there: they stay without one";
     OverwrittenHidden: "wal", "a new segment hides overwritten entries above a snapshot from etcd's replay";
-    LeadershipGivenApath: "member", "a leader that was removed, or whose disk stands still, has another one elected";
+    LeadershipGivenAway: "member", "a leader that was removed, or whose disk stands still, has another one elected";
 }
 
 /// Marks the start of a recovery path.
