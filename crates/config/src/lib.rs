@@ -28,8 +28,7 @@ pub use describe::describe;
 pub use listeners::Tls;
 pub use load::{Exit, arguments, environment, from_flags, load, print_stderr, print_stdout};
 pub use retention::Retention;
+pub use secrets::shown_arguments;
 pub use settings::Config;
 pub use validate::{check_tls_versions, tls_version};
 pub use yaml::{FileError, parse as parse_file};
-
-pub use secrets::shown_arguments;

@@ -8,28 +8,24 @@ pub use crate::deprecated::recovery::*;
 pub fn exemption(path: RecoveryPath) -> Option<&'static str> {
     Some(match path {
         RecoveryPath::VoterCorrected => {
-            "only databases of etcd 3.5 are wrong about that (`crates/member/tests/it/sets.rs`)"
+            "only databases of etcd 3.5 record a voter as a learner (`crates/member/tests/it/sets.rs`)"
         }
-        RecoveryPath::LeaseMissing => "only databases of older etcds hold such keys",
-        RecoveryPath::FileShort => "only a file whose pages are smaller than those of the machine can end so",
+        RecoveryPath::LeaseMissing => "only databases of older etcd releases have keys with a missing lease",
+        RecoveryPath::FileShort => "requires a page size below the host's",
         RecoveryPath::DatabaseMissing => {
-            "no fault of a disk takes a file whose name is durable: somebody has deleted it"
+            "requires a manual deletion: no disk fault removes a file whose directory entry is synced"
         }
-        RecoveryPath::SnapBroken => {
-            "seldom: a bit of just this file has to flip, in a cluster whose version is not raised yet"
-        }
-        RecoveryPath::SnapshotUncommitted => "seldom: a power cut has to fall between two syncs that follow each other",
-        RecoveryPath::FileTorn => "seldom: a power cut has to tear the first write to the database",
-        RecoveryPath::ImageLeft => "seldom: the member has to end while it receives",
-        RecoveryPath::SwapFinished => "seldom: the member has to end between two steps that follow each other",
+        RecoveryPath::SnapBroken => "rare: requires a bit flip in this file before the cluster version is raised",
+        RecoveryPath::SnapshotUncommitted => "rare: requires a power loss between two consecutive syncs",
+        RecoveryPath::FileTorn => "rare: requires a torn first write to the database",
+        RecoveryPath::ImageLeft => "rare: requires a crash while a snapshot is received",
+        RecoveryPath::SwapFinished => "rare: requires a crash between two consecutive steps",
         RecoveryPath::ImageTwice => {
-            "seldom: the member has to end between two steps, and nobody to write until it is sent the next one"
+            "rare: requires a crash between two steps, and no write until the next snapshot is sent"
         }
-        RecoveryPath::ImageOvertaken => {
-            "seldom: the member has to end between two steps, and to catch up without a snapshot"
-        }
-        RecoveryPath::CompactionReceived => "seldom: two rare things have to meet",
-        RecoveryPath::RemovalDropped => "seldom: the last survivor has to be one whose removal was just asked for",
+        RecoveryPath::ImageOvertaken => "rare: requires a crash between two steps, and catching up without a snapshot",
+        RecoveryPath::CompactionReceived => "rare: requires a snapshot that is sent during a compaction",
+        RecoveryPath::RemovalDropped => "rare: requires a pending removal of the last surviving member",
         _ => return None,
     })
 }

@@ -22,8 +22,8 @@ const MAX_NO_LEADER_CHECKS: u32 = 3;
 /// Notifications about leadership. The leader's ID is in `Progress`.
 #[derive(Default)]
 pub struct Leadership {
-    /// A check has found no leader, [`MAX_NO_LEADER_CHECKS`] times in a row. It is not kept, so that a stream that opens
-    /// under the next leader is not cancelled.
+    /// Notified at each check from the [`MAX_NO_LEADER_CHECKS`]th without a leader. It is not kept, so that a stream
+    /// that opens under the next leader is not cancelled.
     lost: Notify,
     /// This member has become the leader.
     elected: Notify,
