@@ -66,7 +66,7 @@ impl Cluster {
         loop {
             for member in &mut self.members {
                 if let Some(status) = member.try_wait()? {
-                    bail!("m{} ended by itself with {status}\n{}", member.number, member.log_tail());
+                    bail!("m{} exited unexpectedly with {status}\n{}", member.number, member.log_tail());
                 }
             }
             let views = self.views().await;

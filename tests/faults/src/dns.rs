@@ -5,8 +5,7 @@ use testkit::dns;
 
 pub const HELP: &str = "\
   faults dns ADDRESS DOMAIN HOST...
-                      answers who the members (port 2380) and their doors for clients (port 2379) are, until it is \
-killed
+                      serve SRV records for peers (port 2380) and clients (port 2379) until killed
 ";
 
 pub fn run(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<std::convert::Infallible> {

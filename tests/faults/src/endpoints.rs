@@ -65,5 +65,5 @@ pub fn tls_from_files(ca: &Path, certificate: &Path, key: &Path) -> anyhow::Resu
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![read(certificate)?], key)
-        .context("the clients' certificate")
+        .context("invalid client certificate or key")
 }

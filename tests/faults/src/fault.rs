@@ -102,10 +102,12 @@ impl Fault {
         let has_ours = options.members.contains(&BinaryKind::Ours);
         match self {
             Fault::CutTwo if options.members.len() < 5 => Some("needs five members"),
-            Fault::SlowDisk if !options.has_failpoints => Some("needs --failpoints, and a binary built with them"),
+            Fault::SlowDisk if !options.has_failpoints => {
+                Some("needs --failpoints, and a binary built with failpoints")
+            }
             Fault::Clock if options.faketime.is_none() => Some("needs --faketime LIB"),
             Fault::Clock | Fault::SlowDisk if !has_ours => {
-                Some("needs a member that is `ours`: Go reads its clock without libc and has no failpoints")
+                Some("needs an `ours` member: Go reads its clock without libc and has no failpoints")
             }
             Fault::KillFollower if options.members.len() < 2 => Some("needs a follower"),
             _ => None,
@@ -226,7 +228,7 @@ impl InjectedFault {
                 if member.try_wait()?.is_none() && member.is_running() {
                     member.signal(Signal::TERM)?;
                     if member.wait_for_exit(Duration::from_secs(10)).await.is_err() {
-                        bail!("m{} neither ended on a full disk nor on SIGTERM", member.number);
+                        bail!("m{} did not exit on a full disk or after SIGTERM", member.number);
                     }
                 }
                 member.start()?;

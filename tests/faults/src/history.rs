@@ -54,12 +54,12 @@ impl History {
                     ..event.clone()
                 });
                 let recorded = timeline.record(at, changes.collect());
-                recorded.map_err(|violation| anyhow::anyhow!("a watch: {violation}"))?;
+                recorded.map_err(|violation| anyhow::anyhow!("watch: {violation}"))?;
             }
         }
         follower
             .observe(&timeline, &response)
-            .map_err(|violation| anyhow::anyhow!("a watch: {violation}"))?;
+            .map_err(|violation| anyhow::anyhow!("watch: {violation}"))?;
         drop(timeline);
         response.events.iter().try_for_each(|event| self.check_lease_expiry(event, now))
     }
@@ -201,7 +201,7 @@ mod tests {
     fn a_wrong_response_is_detected() {
         let history = History::default();
         history.observe(&mut follower(), &watch_response(vec![put("u/1", 2)]), 0).unwrap();
-        for (count, is_right) in [(1, true), (0, false)] {
+        for (count, is_valid) in [(1, true), (0, false)] {
             let header = ResponseHeader {
                 revision: 2,
                 ..Default::default()
@@ -222,7 +222,7 @@ mod tests {
                     ..Default::default()
                 }),
             };
-            assert_eq!(history.check(&[call]).is_ok(), is_right);
+            assert_eq!(history.check(&[call]).is_ok(), is_valid);
         }
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Modules:
 //!
-//! - Environment: `sandbox`, `network`, `member`, `cluster`, `authority` (the test CA) and `endpoints`.
+//! - Environment: `member`, `cluster` and `endpoints`. The sandbox, network and test CA are in `testkit`.
 //! - Clients: `load`, `kv_clients` and `watchers`. They record their results in `recorder` and `history`.
 //! - Control: `options`, `fault`, `run` and `report`.
 //! - Subcommands for `tests/handbook`: `writer` and `dns`.
@@ -76,6 +76,6 @@ async fn run_faults(options: &Options) -> anyhow::Result<ExitCode> {
     let rows = run::run_all(options, &dir).await?;
     anyhow::ensure!(!rows.is_empty(), "no fault ran: every selected fault was skipped");
     let violations: usize = rows.iter().map(|row| row.violations.len()).sum();
-    println!("{} faults played, {violations} violations", rows.len());
+    println!("{} faults run, {violations} violations", rows.len());
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

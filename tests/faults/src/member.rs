@@ -132,7 +132,7 @@ fn clock_file(dir: &Path) -> PathBuf {
 
 impl Member {
     pub fn start(&mut self) -> anyhow::Result<()> {
-        assert!(self.child.is_none(), "m{} runs already", self.number);
+        assert!(self.child.is_none(), "m{} is already running", self.number);
         self.starts.fetch_add(1, Ordering::Relaxed);
         // The log is outside the member's directory, whose disk may be full.
         let log = File::options().create(true).append(true).open(self.dir.with_extension("log"))?;
@@ -146,14 +146,17 @@ impl Member {
             .stdout(log.try_clone()?)
             .stderr(log);
         let child = testkit::slow_fsync::spawn(&mut command, self.fsync_delay)
-            .with_context(|| format!("m{} can't be started", self.number))?;
+            .with_context(|| format!("failed to start m{}", self.number))?;
         self.child = Some(child);
         Ok(())
     }
 
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let child = self.child.as_ref().with_context(|| format!("m{} does not run", self.number))?;
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
+        let child = self.child.as_ref().with_context(|| format!("m{} is not running", self.number))?;
+        let pid = i32::try_from(child.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .context("invalid process ID")?;
         Ok(kill_process(pid, signal)?)
     }
 
@@ -179,7 +182,7 @@ impl Member {
                 return Ok(status);
             }
             if started.elapsed() > timeout {
-                bail!("m{} still runs after {timeout:?}\n{}", self.number, self.log_tail());
+                bail!("m{} is still running after {timeout:?}\n{}", self.number, self.log_tail());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

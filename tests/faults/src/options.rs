@@ -9,33 +9,33 @@ use crate::fault::Fault;
 use crate::load::LoadConfig;
 
 pub const HELP: &str = "\
-Runs clusters of real processes, each member in its own network namespace, breaks them, and checks what their clients \
-saw.
+Runs clusters of real processes, each member in its own network namespace, injects faults, and checks the
+history that the clients observe.
 
   faults --etcd BIN [--go BIN] [--members ours,ours,ours] [--tls]
          [--faults LIST|smoke|all] [--rounds N] [--writes N] [--limit SECONDS]
 
-  --etcd BIN          the binary of members called `ours`
-  --go BIN            the binary of members called `go`
-  --members LIST      one word a member: ours or go (default ours,ours,ours)
-  --tls               mutual TLS at all doors
+  --etcd BIN          binary for `ours` members
+  --go BIN            binary for `go` members
+  --members LIST      comma-separated, one entry per member: ours or go (default ours,ours,ours)
+  --tls               use mutual TLS (mTLS) on client and peer listeners
   --production        the production profile: mTLS, 2 ms round trip, 2 ms fsync, Kubernetes-shaped load
-  --faults LIST       words apart by commas; `all`; `smoke` (each basic one)
-  --rounds N          how often each fault is played (default 3)
-  --writes N          go on with rounds until so many writes are acknowledged
-  --limit SECONDS     no new round of a fault after so long (default 3600)
-  --workers N         clients that put, get, delete and swap (default 6)
-  --pause-ms N        a worker's rest after each call (default 10)
-  --probe-ms N        a write is begun so often, whatever the others wait for (default 5)
-  --heartbeat-ms N    (default 100)
-  --election-ms N     (default 1000)
+  --faults LIST       comma-separated fault names, `all`, or `smoke` (one of each basic kind; the default)
+  --rounds N          minimum number of rounds per fault (default 3)
+  --writes N          add rounds until N writes are acknowledged per fault (default 0: no minimum)
+  --limit SECONDS     start no new round of a fault after this many seconds (default 3600)
+  --workers N         number of clients that put, get, delete and compare-and-swap (default 6)
+  --pause-ms N        a worker's delay after each call, in milliseconds (default 10)
+  --probe-ms N        interval between open-loop probe writes, in milliseconds (default 5)
+  --heartbeat-ms N    heartbeat interval, in milliseconds (default 100)
+  --election-ms N     election timeout, in milliseconds (default 1000)
   --member-flag FLAG  passed to every member; may be repeated
-  --rotate-leader     before each round another member is made the leader, in turn
-  --stale-reads       reads are serializable: to see that this is found
+  --rotate-leader     transfer leadership to the next member before each round
+  --stale-reads       use serializable reads, to verify that the checker detects stale reads
   --failpoints        `ours` was built with the feature `failpoints` (for slow-disk)
   --faketime LIB      libfaketime.so.1, loaded into `ours` (for clock)
-  --seed N            of all that is left to chance
-  --keep FOLDER       keeps data directories and logs there
+  --seed N            RNG seed (default 1)
+  --keep DIR          keep data directories and logs in DIR
 ";
 
 /// Which binary a member runs. The `Debug` output of the variants appears in the report.
@@ -103,7 +103,7 @@ impl Options {
     pub fn parse(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<Options>> {
         let mut options = Options::default();
         while let Some(name) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{name} wants a value"));
+            let mut value = || arguments.next().with_context(|| format!("{name} needs a value"));
             match name.as_str() {
                 "-h" | "--help" => return Ok(None),
                 "--tls" => options.is_tls = true,
@@ -127,14 +127,14 @@ impl Options {
                 "--probe-ms" => options.probe = Duration::from_millis(value()?.parse::<u64>()?.max(1)),
                 "--heartbeat-ms" => options.heartbeat = Duration::from_millis(value()?.parse()?),
                 "--election-ms" => options.election = Duration::from_millis(value()?.parse()?),
-                _ => bail!("{name} is not known; --help lists what is"),
+                _ => bail!("{name} is not a known option; see --help"),
             }
         }
         for kind in &options.members {
             options.binary(*kind)?;
         }
         if !(1..=9).contains(&options.members.len()) {
-            bail!("a cluster has 1 to 9 members");
+            bail!("--members must list 1 to 9 members");
         }
         Ok(Some(options))
     }
@@ -154,7 +154,9 @@ impl Options {
             BinaryKind::Ours => (&self.etcd, "--etcd"),
             BinaryKind::Go => (&self.go, "--go"),
         };
-        let binary = binary.as_ref().with_context(|| format!("{flag} must say which binary to start"))?;
+        let binary = binary
+            .as_ref()
+            .with_context(|| format!("{flag} is required: pass the path of the binary to start"))?;
         if !binary.exists() {
             bail!("{flag} {} does not exist", binary.display());
         }
@@ -166,7 +168,7 @@ fn kind(word: &str) -> anyhow::Result<BinaryKind> {
     match word {
         "ours" => Ok(BinaryKind::Ours),
         "go" => Ok(BinaryKind::Go),
-        _ => bail!("a member is `ours` or `go`, not {word:?}"),
+        _ => bail!("a member must be `ours` or `go`, not {word:?}"),
     }
 }
 
@@ -176,7 +178,7 @@ fn faults(list: &str) -> anyhow::Result<Vec<Fault>> {
         "all" => Ok(Fault::ALL.to_vec()),
         _ => list
             .split(',')
-            .map(|word| Fault::from_name(word).with_context(|| format!("no fault is called {word:?}")))
+            .map(|word| Fault::from_name(word).with_context(|| format!("unknown fault {word:?}")))
             .collect(),
     }
 }
@@ -203,12 +205,15 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_argument() {
-        let error = |line: &str| parse(line).map(drop).expect_err("refused").to_string();
-        assert_eq!(error("--members ours,go"), "--etcd must say which binary to start");
-        assert_eq!(error("--members python"), "a member is `ours` or `go`, not \"python\"");
-        assert_eq!(error("--faults flood"), "no fault is called \"flood\"");
-        assert_eq!(error("--frob"), "--frob is not known; --help lists what is");
-        assert_eq!(error("--rounds"), "--rounds wants a value");
+        let error = |line: &str| parse(line).map(drop).expect_err("the arguments are rejected").to_string();
+        assert_eq!(
+            error("--members ours,go"),
+            "--etcd is required: pass the path of the binary to start"
+        );
+        assert_eq!(error("--members python"), "a member must be `ours` or `go`, not \"python\"");
+        assert_eq!(error("--faults flood"), "unknown fault \"flood\"");
+        assert_eq!(error("--frob"), "--frob is not a known option; see --help");
+        assert_eq!(error("--rounds"), "--rounds needs a value");
         assert!(parse("--help").expect("parses").is_none());
     }
 

@@ -193,7 +193,7 @@ impl Recorder {
                         seen: range.kvs.first().map(seen).transpose()?,
                         revision,
                     }),
-                    _ => Err(unexpected("a transaction's answer without its range")),
+                    _ => Err(unexpected("a transaction response without its range result")),
                 }
             }
         }
@@ -282,14 +282,14 @@ fn unexpected(what: &'static str) -> Status {
 fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, Status> {
     header
         .map(|header| header.revision)
-        .ok_or_else(|| unexpected("an answer without a header"))
+        .ok_or_else(|| unexpected("a response without a header"))
 }
 
 pub fn parse_key(kv: &KeyValue) -> Result<Key, Status> {
     let text = std::str::from_utf8(&kv.key).ok().and_then(|text| text.strip_prefix(PREFIX));
     text.and_then(|text| text.parse().ok())
         .map(Key)
-        .ok_or_else(|| unexpected("a key that nobody wrote"))
+        .ok_or_else(|| unexpected("a key that no client wrote"))
 }
 
 /// Parses the number before the padding.
@@ -297,7 +297,7 @@ pub fn parse_value(kv: &KeyValue) -> Result<Value, Status> {
     let text = std::str::from_utf8(&kv.value).ok().and_then(|text| text.split('.').next());
     text.and_then(|text| text.parse().ok())
         .map(Value)
-        .ok_or_else(|| unexpected("a value that nobody wrote"))
+        .ok_or_else(|| unexpected("a value that no client wrote"))
 }
 
 fn seen(kv: &KeyValue) -> Result<Seen, Status> {

@@ -82,13 +82,13 @@ impl fmt::Display for FaultReport {
         )?;
         writeln!(
             f,
-            "    {} operations ({} unanswered), {} acknowledged writes, {} lost, revision {}",
+            "    {} operations ({} without a response), {} acknowledged writes, {} lost, revision {}",
             self.operations, self.unanswered, self.acknowledged, self.lost, self.revision
         )?;
         write!(
             f,
-            "    linearizable: {} ({} keys); watches complete: {} ({} events); answers right: {} ({}); HashKV equal: \
-             {}",
+            "    linearizable: {} ({} keys); watches complete: {} ({} events); responses correct: {} ({}); \
+             HashKV equal: {}",
             verdict(self.keys.is_some()),
             count(self.keys),
             verdict(self.events.is_some()),

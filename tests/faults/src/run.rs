@@ -145,7 +145,7 @@ async fn wait(what: &str, timeout: Duration, is_done: impl Fn() -> bool) -> anyh
     let started = Instant::now();
     while !is_done() {
         if started.elapsed() > timeout {
-            bail!("{what}: none was acknowledged for {timeout:?}");
+            bail!("timed out after {timeout:?} waiting for the cluster to acknowledge {what}");
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -172,14 +172,14 @@ async fn collect_observations(
     let started = Instant::now();
     while has_leases(&reader).await {
         if started.elapsed() > RECOVERY_TIMEOUT {
-            bail!("a lease that nobody keeps alive has not ended after {RECOVERY_TIMEOUT:?}");
+            bail!("a lease without keepalives has not expired after {RECOVERY_TIMEOUT:?}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let (revision, found) = recorder
         .read_all(&reader, FINAL_READER)
         .await
-        .map_err(|status| anyhow::anyhow!("the last read: {}", status.message))?;
+        .map_err(|status| anyhow::anyhow!("the final read failed: {}", status.message))?;
     let histories = Watchers::for_all_keys(&spec.endpoints()?, recorder, history);
     let watches = watchers.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
     let histories = histories.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
@@ -259,11 +259,11 @@ pub async fn run_all(options: &Options, dir: &Path) -> anyhow::Result<Vec<FaultR
     } else {
         Duration::ZERO
     };
-    let network = Network::new(options.members.len() as u8, round_trip).context("the network")?;
+    let network = Network::new(options.members.len() as u8, round_trip).context("failed to set up the network")?;
     let mut reports = Vec::new();
     for fault in &options.faults {
         if let Some(reason) = fault.skip_reason(options) {
-            println!("{:<14} not played: {reason}", fault.name());
+            println!("{:<14} skipped: {reason}", fault.name());
             continue;
         }
         let report = run(*fault, options, &network, &dir.join(fault.name())).await?;

@@ -146,7 +146,7 @@ impl Watcher {
         while let Ok(Some(response)) = responses.message().await {
             if response.canceled && response.compact_revision != 0 {
                 bail!(
-                    "a watch was refused as compacted, and nothing was compacted: {}",
+                    "a watch was cancelled as compacted, but no compaction ran: {}",
                     response.cancel_reason
                 );
             }

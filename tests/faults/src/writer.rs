@@ -26,8 +26,8 @@ use crate::watchers::Watchers;
 
 pub const HELP: &str = "\
   faults writer --cacert FILE --cert FILE --key FILE URL...
-                      writes to a cluster that somebody else runs; told `judge` or `restored REVISION` on its \
-standard input
+                      write continuously to an existing cluster, and read commands from stdin: `judge` (check the
+                      history), `rest` (pause writes) or `restored REVISION` (check a snapshot restore)
 ";
 
 /// How long a check waits for the cluster.
@@ -57,8 +57,9 @@ pub async fn run(arguments: impl Iterator<Item = String>) -> anyhow::Result<Exit
             load.stop().await;
         }
         let verdict = match command {
-            Command::Rest => acknowledged_writes(&recorder.operations())
-                .map(|writes| format!("{writes} writes were acknowledged until now")),
+            Command::Rest => {
+                acknowledged_writes(&recorder.operations()).map(|writes| format!("{writes} acknowledged writes"))
+            }
             Command::Judge => check_history(&endpoints, &recorder, &watchers).await,
             Command::Restored(revision) => check_restore(&endpoints, &recorder, revision).await,
         };
@@ -83,14 +84,14 @@ fn parse_endpoints(mut arguments: impl Iterator<Item = String>) -> anyhow::Resul
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--cacert" | "--cert" | "--key" => {
-                let value = arguments.next().with_context(|| format!("{argument} wants a value"))?;
+                let value = arguments.next().with_context(|| format!("{argument} needs a value"))?;
                 files.insert(argument, value.into());
             }
             url => urls.push(url.parse().with_context(|| String::from(url))?),
         }
     }
     if urls.is_empty() {
-        bail!("no URL says where to write");
+        bail!("at least one client URL is required");
     }
     let file = |name: &str| files.get(name).with_context(|| format!("{name} is missing"));
     let tls = Some(tls_from_files(file("--cacert")?, file("--cert")?, file("--key")?)?);
@@ -114,7 +115,7 @@ fn read_command() -> anyhow::Result<Option<Command>> {
         ["judge"] => Ok(Some(Command::Judge)),
         ["rest"] => Ok(Some(Command::Rest)),
         ["restored", revision] => Ok(Some(Command::Restored(revision.parse()?))),
-        _ => bail!("not an order: {line:?}"),
+        _ => bail!("unknown command {line:?}; expected `judge`, `rest` or `restored REVISION`"),
     }
 }
 
@@ -126,7 +127,7 @@ async fn start_history(endpoints: &Endpoints) -> anyhow::Result<(Arc<Recorder>, 
         ..Default::default()
     };
     let emptied = call_any_member(endpoints, async |client| client.delete_range(&request).await).await?;
-    let revision = emptied.header.context("an answer without a header")?.revision;
+    let revision = emptied.header.context("a response without a header")?.revision;
     Ok((
         Arc::new(Recorder::new(16, false)),
         Watchers::for_recorded_keys(endpoints, revision + 1),
@@ -143,7 +144,9 @@ async fn call_any_member<T>(
         for client in endpoints.clients(CHECK_TIMEOUT) {
             match call(client).await {
                 Ok(response) => return Ok(response),
-                Err(status) if started.elapsed() > CHECK_TIMEOUT => bail!("no member answers: {}", status.message),
+                Err(status) if started.elapsed() > CHECK_TIMEOUT => {
+                    bail!("the request failed on every member: {}", status.message)
+                }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
@@ -170,7 +173,7 @@ async fn check_history(endpoints: &Endpoints, recorder: &Recorder, watchers: &Wa
         .map_err(|(number, violation)| anyhow::anyhow!("watcher {number}: {violation}"))?;
     Ok(format!(
         "{} writes acknowledged, none lost; {} operations linearizable; {events} events for {} watchers, none lost or \
-         doubled; longest wait for a write {:.1} s; of calls to one member {} failed, of those to any member {}",
+         duplicated; longest write gap {:.1} s; failed calls: {} without failover, {} with failover",
         acknowledged_writes(&operations)?,
         operations.len(),
         watches.len(),
@@ -188,10 +191,14 @@ async fn check_restore(endpoints: &Endpoints, recorder: &Recorder, revision: Rev
         bail!("{lost}");
     }
     if let Some((key, seen)) = found.iter().find(|(_, seen)| seen.mod_revision > revision) {
-        bail!("key {} is of revision {}, and the snapshot of {revision}", key.0, seen.mod_revision);
+        bail!(
+            "key {} has revision {}, after the snapshot revision {revision}",
+            key.0,
+            seen.mod_revision
+        );
     }
     Ok(format!(
-        "all {} writes up to revision {revision} are there, and nothing later",
+        "all {} writes up to revision {revision} are present, and no later write is",
         acknowledged_writes(&operations)?
     ))
 }
