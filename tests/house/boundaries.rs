@@ -12,7 +12,7 @@ fn allowed_dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let block = text
         .split("<!-- may-use -->")
         .nth(1)
-        .expect("ARCHITECTURE.md has a block between <!-- may-use --> marks");
+        .expect("ARCHITECTURE.md has a block between <!-- may-use --> markers");
     let mut table = BTreeMap::new();
     for rule in block
         .lines()
@@ -61,7 +61,7 @@ fn manifests() -> Vec<Manifest> {
 }
 
 #[test]
-fn crates_use_only_what_the_table_allows() {
+fn crate_dependencies_match_the_architecture_table() {
     let table = allowed_dependencies();
     let manifests = manifests();
     let ours: BTreeSet<&str> = manifests.iter().map(|m| m.folder.as_str()).collect();
@@ -69,7 +69,7 @@ fn crates_use_only_what_the_table_allows() {
     for manifest in &manifests {
         let name = &manifest.folder;
         let Some(allowed) = table.get(name) else {
-            violations.push(format!("{name} has no line in ARCHITECTURE.md's table"));
+            violations.push(format!("{name} has no rule in ARCHITECTURE.md's dependency table"));
             continue;
         };
         for used in manifest
@@ -86,7 +86,7 @@ fn crates_use_only_what_the_table_allows() {
 /// The simulator runs the core in one thread from one seed, so the core must not use clocks, threads, sockets, files or
 /// runtimes.
 #[test]
-fn the_core_touches_no_operating_system() {
+fn core_crates_use_no_os_apis() {
     const CORE: [&str; 6] = ["raft", "wal", "bolt", "backend", "mvcc", "member"];
     const FORBIDDEN: [&str; 9] = [
         "std::fs",

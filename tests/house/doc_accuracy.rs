@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::{read, root};
 
-/// Words in backquotes that look like a path of this repository.
+/// Words in backticks that look like a path of this repository.
 fn paths(text: &str) -> Vec<&str> {
     const TOP_LEVEL_DIRS: [&str; 9] = [
         "crates/",
@@ -77,7 +77,7 @@ fn documented_limits_match_the_source() {
     for row in rows {
         let cells: Vec<&str> = row.split(" | ").collect();
         let [limit, location, _] = cells[..] else {
-            panic!("not three cells: {row}")
+            panic!("expected three cells: {row}")
         };
         let words: Vec<&str> = location.split('`').skip(1).step_by(2).collect();
         assert!(root().join(words[0]).exists(), "{} does not exist", words[0]);
@@ -90,7 +90,8 @@ fn documented_limits_match_the_source() {
     assert!(checked >= 15, "too few limits were found in docs/internals/limits.md");
 }
 
-/// Flags that no code reads are still accepted, so that existing scripts work. `docs/reference/differences.md` must list them.
+/// Flags that no code reads are still accepted, so that existing scripts work. `docs/reference/differences.md` must
+/// list them.
 #[test]
 fn ignored_flags_are_documented() {
     fn collect(dir: &Path, code: &mut String) {

@@ -20,7 +20,7 @@ fn pages() -> Vec<PathBuf> {
         .iter()
         .flat_map(|dir| std::fs::read_dir(root().join(dir)).expect("a directory"));
     let paths = files.map(|file| file.expect("a file").path());
-    let pages = paths.filter(|path| path.extension().is_some_and(|end| end == "md"));
+    let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages
         .map(|path| path.strip_prefix(root()).expect("below the root").to_owned())
         .collect()
@@ -37,7 +37,7 @@ fn link_error(dir: &Path, target: &str) -> Option<String> {
     let (path, wanted) = target.split_once('#').unwrap_or((target, ""));
     let file = dir.join(path);
     if !root().join(&file).exists() {
-        return Some(format!("{target}: there is no {}", file.display()));
+        return Some(format!("{target}: {} does not exist", file.display()));
     }
     let has_heading = || {
         read(&file)
@@ -78,7 +78,7 @@ fn doc_paths_in_comments_resolve() {
             let path = entry.expect("an entry").path();
             if path.is_dir() {
                 dirs.push(path);
-            } else if path.extension().is_some_and(|end| end == "rs") {
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let text = read(&path);
                 let named = text.split('`').filter(|word| word.starts_with("docs/") && word.contains(".md"));
                 let found = named.filter_map(|target| link_error(Path::new(""), target));

@@ -1,5 +1,5 @@
-//! The production profile that `tests/go`, `tests/faults` and `tests/kubernetes` share: network delay, slow fsyncs and a
-//! Kubernetes-shaped workload. Callers add three members and mTLS.
+//! The production profile that `tests/go`, `tests/faults` and `tests/kubernetes` share: network delay, slow fsyncs and
+//! a Kubernetes-shaped workload. Callers add three members and mTLS.
 
 pub mod workload;
 

@@ -1,4 +1,4 @@
-//! Runs one member under the production profile, for tests that are not written in Rust. SIGTERM is passed on.
+//! Runs one member under the production profile, for tests that are not written in Rust. SIGTERM is forwarded.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! What Kubernetes sends: guarded transactions with values of 1 to 20 KB, paged lists, prefix watches, many leases on
-//! one stream, and compaction.
+//! A Kubernetes-shaped workload: guarded transactions with values of 1 to 20 KB, paginated lists, prefix watches, many
+//! leases on one stream, and compaction.
 //!
 //! A failed request is counted, since faults cause some. A wrong result or a lost lease is a violation.
 
@@ -121,8 +121,8 @@ impl Workload {
         self.tasks.shutdown().await;
         let state = &self.state;
         let alive = state.client(0).lease_leases(&pb::LeaseLeasesRequest {}).await?.leases.len();
-        ensure!(alive == LEASES, "{alive} of {LEASES} leases are left");
-        state.list(0).await.context("the last list")?;
+        ensure!(alive == LEASES, "only {alive} of {LEASES} leases remain");
+        state.list(0).await.context("the final list failed")?;
         let report = std::mem::take(&mut *state.report.lock());
         let violations = &report.violations;
         ensure!(

@@ -18,7 +18,7 @@ pub type Srv = (u16, u16, u16, String);
 pub fn serve(address: &str, reply: impl Fn(&str, bool) -> (u16, Vec<Srv>) + Send + Sync + 'static) -> SocketAddr {
     // UDP and TCP share one port. With port 0, another process may hold the TCP side of the chosen port, so try again.
     let (udp, tcp) = loop {
-        let udp = UdpSocket::bind(address).expect("a socket for datagrams");
+        let udp = UdpSocket::bind(address).expect("the UDP socket binds");
         match TcpListener::bind(udp.local_addr().expect("an address")) {
             Ok(tcp) => break (udp, tcp),
             Err(error) => assert!(address.ends_with(":0"), "{address}: {error}"),

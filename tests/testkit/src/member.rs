@@ -110,11 +110,11 @@ impl MemberSpec {
         let started = Instant::now();
         while !is_healthy(&member.endpoint) {
             if let Some(status) = member.child.try_wait().expect("the child's status is readable") {
-                panic!("etcd exited with {status} before it served:\n{}", member.log_text());
+                panic!("etcd exited with {status} before it became healthy:\n{}", member.log_text());
             }
             assert!(
                 started.elapsed() < Duration::from_secs(60),
-                "etcd did not serve within a minute:\n{}",
+                "etcd did not become healthy within a minute:\n{}",
                 member.log_text()
             );
             std::thread::sleep(Duration::from_millis(5));
@@ -184,7 +184,7 @@ impl Member {
             if let Some(status) = self.child.try_wait().expect("the child's status is readable") {
                 return status;
             }
-            assert!(started.elapsed() < timeout, "etcd still runs:\n{}", self.log_text());
+            assert!(started.elapsed() < timeout, "etcd is still running:\n{}", self.log_text());
             std::thread::sleep(Duration::from_millis(10));
         }
     }

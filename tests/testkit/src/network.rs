@@ -174,7 +174,7 @@ impl Router {
 /// Creates the host's TUN device in its namespace. Packets that the host sends are read from the returned file.
 fn device(host: u8) -> anyhow::Result<File> {
     let (name, address) = (format!("q{host}"), format!("{}/24", address(host)));
-    let file = attach(&name).with_context(|| format!("the TUN device {name}"))?;
+    let file = attach(&name).with_context(|| format!("failed to create the TUN device {name}"))?;
     if host == CLIENTS {
         command("ip", &["addr", "add", &address, "dev", &name])?;
         command("ip", &["link", "set", &name, "up"])?;

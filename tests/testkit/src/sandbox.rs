@@ -21,10 +21,10 @@ pub fn work_dir() -> Option<std::path::PathBuf> {
 /// Re-executes this program in the sandbox with the same arguments, and returns its exit code.
 pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
-        bail!("the fault tests make network namespaces and TUN devices: they must be run as root");
+        bail!("the fault tests create network namespaces and TUN devices: run them as root");
     }
     if !Path::new("/dev/net/tun").exists() {
-        bail!("the fault tests need TUN devices, and /dev/net/tun does not exist here");
+        bail!("the fault tests need TUN devices, but /dev/net/tun does not exist");
     }
     let temporary = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let dir = keep.unwrap_or(temporary.path());
@@ -49,7 +49,7 @@ pub async fn run(keep: Option<&Path>) -> anyhow::Result<ExitCode> {
         .env(INSIDE, dir)
         .stdin(Stdio::null())
         .spawn()
-        .context("setpriv and unshare (util-linux) are needed")?;
+        .context("failed to start the sandbox, which needs setpriv and unshare (util-linux)")?;
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut poll = tokio::time::interval(Duration::from_millis(50));
@@ -76,7 +76,7 @@ pub fn command(name: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new(name)
         .args(arguments)
         .output()
-        .with_context(|| format!("{name} can't be run"))?;
+        .with_context(|| format!("failed to run {name}"))?;
     if !output.status.success() {
         bail!("{name} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }

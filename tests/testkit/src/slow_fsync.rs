@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 
-/// Spawns the command; a zero delay leaves it as it is.
+/// Spawns the command; a zero delay installs no filter.
 ///
 /// # Errors
 /// The kernel rejects the filter, or the command does not start.
@@ -19,7 +19,7 @@ pub fn spawn(command: &mut Command, delay: Duration) -> io::Result<Child> {
     if delay.is_zero() {
         return command.spawn();
     }
-    // A filter binds the installing thread and its children, so that thread does nothing else.
+    // A filter applies to the installing thread and its children, so that thread does nothing else.
     let start = || io::Result::Ok((install_filter()?, command.spawn()?));
     let (listener, child) = std::thread::scope(|scope| scope.spawn(start).join().expect("no panic"))?;
     let (listener, (sender, suspended)) = (Arc::new(listener), mpsc::channel());

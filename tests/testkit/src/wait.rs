@@ -17,7 +17,7 @@ pub async fn until<T, E: Display>(mut check: impl AsyncFnMut() -> Result<T, E>, 
     loop {
         match check().await {
             Ok(found) => return found,
-            Err(reason) if started.elapsed() > WAIT_TIMEOUT => panic!("{reason}, for a minute now\n{}", log()),
+            Err(reason) if started.elapsed() > WAIT_TIMEOUT => panic!("timed out waiting: {reason}\n{}", log()),
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
