@@ -56,7 +56,7 @@ fn main() -> anyhow::Result<ExitCode> {
         failures += u32::from(!supervise(target.name, &plan)?);
     }
     if failures > 0 {
-        println!("{failures} targets found something");
+        println!("{failures} targets failed");
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
@@ -84,10 +84,10 @@ fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)>
             "--seconds" => plan.time = Duration::from_secs(value()?.parse()?),
             "--progress" => progress = Some(value()?.clone()),
             other if !other.starts_with('-') && name.is_none() => name = Some(other.to_owned()),
-            other => bail!("{other}: what is that?"),
+            other => bail!("unexpected argument: {other}"),
         }
     }
-    Ok((name.context("which target? `list` names them")?, plan, progress))
+    Ok((name.context("no target given; run `fuzz list` to see the targets")?, plan, progress))
 }
 
 /// Runs a target in a child process, and returns whether it passed.
@@ -123,7 +123,7 @@ fn supervise(name: &str, plan: &Plan) -> anyhow::Result<bool> {
         } else if last_progress.elapsed() > ITERATION_TIMEOUT {
             worker.kill()?;
             worker.wait()?;
-            break Some(format!("no end after {} s", ITERATION_TIMEOUT.as_secs()));
+            break Some(format!("timed out after {} s", ITERATION_TIMEOUT.as_secs()));
         }
         std::thread::sleep(Duration::from_millis(20));
     };

@@ -129,7 +129,7 @@ pub fn pages() -> Iteration {
         let walked = walk(&tx.root(), &mut 100_000, 0);
         if let Err(error) = walked {
             assert!(error.to_string().contains(PATH), "{error}");
-            assert!(!report.is_clean(), "{error}, but the consistency check reports no fault");
+            assert!(!report.is_clean(), "{error}, but the consistency check reports no error");
         }
         let _ = tx.root().stats();
         drop(tx);

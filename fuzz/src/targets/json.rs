@@ -54,7 +54,7 @@ const DICTIONARY: [&[u8]; 26] = [
 fn kinds() -> Vec<MessageType> {
     MESSAGES
         .iter()
-        .map(|name| protojson::message(name).expect("a message of etcd"))
+        .map(|name| protojson::message(name).expect("an etcd message type"))
         .collect()
 }
 

@@ -26,17 +26,17 @@ pub struct Target {
 pub const ALL: &[Target] = &[
     Target {
         name: "wal",
-        about: "log segments, their bytes damaged",
+        about: "WAL segments with corrupt bytes",
         prepare: wal_files::bytes,
     },
     Target {
         name: "wal-records",
-        about: "log segments whose records are damaged under good checksums",
+        about: "WAL segments with corrupt records and valid checksums",
         prepare: wal_files::records,
     },
     Target {
         name: "snap",
-        about: ".snap files, bare and under good checksums",
+        about: "corrupt .snap files, with and without valid checksums",
         prepare: wal_files::snap,
     },
     Target {
@@ -46,7 +46,7 @@ pub const ALL: &[Target] = &[
     },
     Target {
         name: "request",
-        about: "the requests in raft entries",
+        about: "the requests in Raft entries",
         prepare: wal_files::request,
     },
     Target {
@@ -56,27 +56,27 @@ pub const ALL: &[Target] = &[
     },
     Target {
         name: "member",
-        about: "data directories whose database holds damaged values",
+        about: "data directories whose database holds corrupt values",
         prepare: database::values,
     },
     Target {
         name: "snapshot",
-        about: "snapshot files: looked at, hashed, restored, and started on",
+        about: "snapshot files: status, hashkv, restore, and member startup",
         prepare: snapshot::files,
     },
     Target {
         name: "http2-server",
-        about: "bytes to a server: frames, header blocks, gRPC messages",
+        about: "HTTP/2 server input: frames, header blocks, gRPC messages",
         prepare: transport::server,
     },
     Target {
         name: "http2-client",
-        about: "bytes to a client",
+        about: "HTTP/2 client input",
         prepare: transport::client,
     },
     Target {
         name: "dns",
-        about: "a DNS server's answers",
+        about: "DNS responses",
         prepare: texts::dns,
     },
     Target {
@@ -86,7 +86,7 @@ pub const ALL: &[Target] = &[
     },
     Target {
         name: "proto-to-json",
-        about: "messages to be shown as JSON",
+        about: "protobuf messages to encode as JSON",
         prepare: json::encode,
     },
     Target {
@@ -96,12 +96,12 @@ pub const ALL: &[Target] = &[
     },
     Target {
         name: "jwt",
-        about: "web tokens",
+        about: "JSON Web Tokens (JWTs)",
         prepare: texts::tokens,
     },
     Target {
         name: "certificates",
-        about: "certificates at a handshake, files of authorities and revocation lists",
+        about: "TLS handshake certificates, CA files and CRLs",
         prepare: certificates::chains,
     },
     Target {
@@ -111,17 +111,17 @@ pub const ALL: &[Target] = &[
     },
     Target {
         name: "doctor",
-        about: "support bundles and metrics pages",
+        about: "support bundles and /metrics output",
         prepare: diagnostics::bundles,
     },
     Target {
         name: "quotas",
-        about: "the settings of prefix quotas",
+        about: "prefix quota settings",
         prepare: texts::quotas,
     },
 ];
 
 pub fn find(name: &str) -> anyhow::Result<&'static Target> {
     let found = ALL.iter().find(|target| target.name == name);
-    found.with_context(|| format!("no target {name}; `list` names them"))
+    found.with_context(|| format!("unknown target {name}; run `fuzz list` to see the targets"))
 }

@@ -70,7 +70,7 @@ fn read(segments: &[Vec<u8>]) {
 
 fn assert_names_file(error: &WalError) {
     let text = error.to_string();
-    assert!(text.contains(".wal") || text.contains(DIR), "an error that names no file: {text}");
+    assert!(text.contains(".wal") || text.contains(DIR), "the error names no file: {text}");
 }
 
 pub fn bytes() -> Iteration {
