@@ -246,7 +246,7 @@ impl DiskFile for OsFile {
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
         use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap};
-        assert!(len > 0, "an empty map");
+        assert!(len > 0, "cannot map 0 bytes");
         // SAFETY: a new read-only mapping at an address of the kernel's choice cannot overlap existing memory.
         let address = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ, MapFlags::SHARED, &self.file, 0)? };
         // SAFETY: exactly the range just mapped. The advice changes no content, and is the same as bbolt's.

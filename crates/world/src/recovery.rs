@@ -18,37 +18,36 @@ macro_rules! recovery_paths {
 }
 
 recovery_paths! {
-    LogTorn: "wal", "the torn end of the log is copied aside and cut off";
-    EntriesReplaced: "wal", "entries of the log that a later leader replaced are passed over";
-    SnapshotUncommitted: "wal", "a snapshot that the log records and does not commit is passed over";
-    SegmentFull: "wal", "the log ends with a full segment: the next one was not made any more";
-    SegmentLeft: "wal", "a file that an earlier run left half made is emptied and becomes a segment";
-    SegmentLate: "wal", "the next segment is not ready when the log needs it, and made on the spot";
-    SnapBroken: "wal", "a broken `.snap` file is set aside";
-    ImageCutOff: "wal", "the connection ended inside a snapshot: what has come of it is removed";
-    ImageTwice: "wal", "a snapshot comes a second time: the first one stays";
-    ImageLeft: "wal", "what an earlier run had received of a snapshot is removed";
-    ImageOvertaken: "wal", "a snapshot was received and never used: it is removed";
-    FileTorn: "bolt", "a database file whose making was cut off is made anew";
-    MetaTorn: "bolt", "one of the two meta pages is torn: the other one says what the file holds";
+    LogTorn: "wal", "a torn write at the end of the WAL is saved to a `.broken` file and truncated";
+    EntriesReplaced: "wal", "WAL replay skips entries that a later leader overwrote";
+    SnapshotUncommitted: "wal", "a snapshot record beyond the WAL's commit index is ignored";
+    SegmentFull: "wal", "the last WAL segment is full: the process exited before it created the next one";
+    SegmentLeft: "wal", "a previous process's leftover temporary file is truncated and reused as a WAL segment";
+    SegmentLate: "wal", "the next WAL segment is not preallocated in time, and is created synchronously";
+    SnapBroken: "wal", "a corrupt `.snap` file is renamed to `.snap.broken`";
+    ImageCutOff: "wal", "a snapshot transfer is interrupted: the partial file is removed";
+    ImageTwice: "wal", "a snapshot is received twice: the first copy is kept";
+    ImageLeft: "wal", "a snapshot that a previous process received only in part is removed";
+    ImageOvertaken: "wal", "an obsolete snapshot that was received but never installed is removed";
+    FileTorn: "bolt", "a database file whose creation was interrupted is re-created";
+    MetaTorn: "bolt", "one of the two meta pages is torn: the other one is used";
     FileShort: "bolt", "a database file that ends inside its last page is extended";
-    FreePagesFound: "bolt", "the free pages are found again by a walk through the whole file";
-    DatabaseReplaced: "backend", "a received database takes the place of the open one";
-    CleanStop: "member", "the last run stopped cleanly: the page cache is kept";
-    FirstStartCutOff: "member", "the log has no entry yet: the first start was cut off, and is finished";
-    DatabaseMissing: "member", "there is a log and no database: everything is applied again from the log";
-    SwapFinished: "member", "an earlier run ended before a received database took its place: it does now";
-    EntriesRepeated: "member", "committed entries behind what the database holds are applied again";
-    CompactionResumed: "member", "a compaction that an earlier run did not finish goes on";
-    CompactionReceived: "member", "a compaction that the sender of a snapshot had not finished goes on here";
-    SnapshotInstalled: "member", "a leader's snapshot takes the place of all that a running member holds";
-    ClusterForced: "member", "a member makes a new cluster of what it holds";
-    RemovalDropped: "member", "a forced cluster drops entries that were never committed and would remove its only \
-                               member";
-    VoterCorrected: "member", "a voter that the database calls a learner is corrected";
-    LeaseMissing: "member", "keys name a lease that is not there: they stay without one";
+    FreePagesFound: "bolt", "the freelist is rebuilt by a full scan of the database";
+    DatabaseReplaced: "backend", "a received database replaces the open one";
+    CleanStop: "member", "the previous process shut down cleanly: the page cache is kept";
+    FirstStartCutOff: "member", "the WAL has no entries: an interrupted bootstrap is completed";
+    DatabaseMissing: "member", "the database is missing: it is rebuilt by replaying the WAL";
+    SwapFinished: "member", "a snapshot installation that a previous process left unfinished is completed";
+    EntriesRepeated: "member", "committed entries after the database's consistent index are replayed";
+    CompactionResumed: "member", "a compaction that a previous process left unfinished is resumed";
+    CompactionReceived: "member", "a compaction that a snapshot's sender left unfinished is resumed by the receiver";
+    SnapshotInstalled: "member", "a snapshot from the leader replaces a running member's entire state";
+    ClusterForced: "member", "`--force-new-cluster` creates a single-member cluster from the member's data";
+    RemovalDropped: "member", "`--force-new-cluster` drops uncommitted entries that would remove the only member";
+    VoterCorrected: "member", "a voter that the database records as a learner is corrected";
+    LeaseMissing: "member", "keys that refer to a missing lease are kept without a lease";
     OverwrittenHidden: "wal", "a new segment hides overwritten entries above a snapshot from etcd's replay";
-    LeadershipGivenAway: "member", "a leader that was removed, or whose disk stands still, has another one elected";
+    LeadershipGivenAway: "member", "a leader that was removed, or whose disk has stalled, transfers leadership";
 }
 
 /// Marks the start of a recovery path.

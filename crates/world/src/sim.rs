@@ -100,7 +100,7 @@ impl Outcome {
         match self {
             Outcome::Proceed => Ok(()),
             Outcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
-            Outcome::Crash => Err(io::Error::other("simulated disk: cut off in the middle of this call")),
+            Outcome::Crash => Err(io::Error::other("simulated disk: crashed during this call")),
         }
     }
 }

@@ -113,7 +113,7 @@ impl FileNode {
     }
 
     pub(super) fn content(&self, len: u64) -> Vec<u8> {
-        let mut content = vec![0; usize::try_from(len).expect("length fits")];
+        let mut content = vec![0; usize::try_from(len).expect("the length fits in usize")];
         self.bytes.read(0, &mut content);
         content
     }
@@ -440,7 +440,7 @@ impl DiskFile for SimFile {
     }
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>> {
-        assert!(len > 0, "an empty map");
+        assert!(len > 0, "cannot map 0 bytes");
         let _state = self.disk.lock_state()?;
         Ok(Arc::new(SimMap {
             node: self.node.clone(),

@@ -31,8 +31,8 @@ impl Region {
     }
 
     fn check(offset: u64, len: usize) -> usize {
-        let offset = usize::try_from(offset).expect("offset fits");
-        assert!(offset <= RESERVED && len <= RESERVED - offset, "beyond the region");
+        let offset = usize::try_from(offset).expect("the offset fits in usize");
+        assert!(offset <= RESERVED && len <= RESERVED - offset, "range beyond the end of the region");
         offset
     }
 
@@ -44,7 +44,7 @@ impl Region {
     }
 
     pub(super) fn zero(&self, offset: u64, len: u64) {
-        let len = usize::try_from(len).expect("length fits");
+        let len = usize::try_from(len).expect("the length fits in usize");
         let offset = Region::check(offset, len);
         // SAFETY: inside the mapping (checked). Writers are serialised by the disk's lock.
         unsafe { std::ptr::write_bytes(self.address.add(offset), 0, len) };
@@ -58,7 +58,7 @@ impl Region {
 
     /// Copies the first `len` bytes of another region.
     pub(super) fn copy(&self, from: &Region, len: u64) {
-        let len = usize::try_from(len).expect("length fits");
+        let len = usize::try_from(len).expect("the length fits in usize");
         Region::check(0, len);
         // SAFETY: inside both mappings (checked), which are distinct. Writers are serialised by the disk's lock.
         unsafe { std::ptr::copy_nonoverlapping(from.address, self.address, len) };
