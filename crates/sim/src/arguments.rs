@@ -30,10 +30,10 @@ pub fn usage() -> String {
     format!(
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
          \x20          [--members 1..7] [--seconds VIRTUAL] [--until MICROSECONDS] [--operations {}] [--quota BYTES]\n\
-         \x20          [--long-delays] [--without PART,...] [--planted FAULT] [--canaries TIMES]\n\
+         \x20          [--long-delays] [--without PART,...] [--planted BUG] [--canaries TIMES]\n\
          \x20      sim --backups [--seeds N] [--from S] [--keep-going] [--verbose] [--canaries RUNS]\n\
          parts: {}\n\
-         faults: {}",
+         bugs: {}",
         names(&mut OPERATIONS.iter().map(|(name, _)| *name)),
         PARTS.join(" "),
         names(&mut InjectedBug::ALL.iter().map(|(name, ..)| *name)).replace('|', " "),

@@ -45,7 +45,7 @@ pub fn measure(times: usize, from: u64, settings: &Settings) -> Vec<Canary> {
             if let Some(failure) = failure {
                 symptom = summarize(&failure.what);
             }
-            println!("{name}: {needed:?} lives: {symptom}");
+            println!("{name}: {needed:?} runs: {symptom}");
             runs.push(needed);
         }
         runs.sort_unstable_by_key(|needed| needed.unwrap_or(u64::MAX));

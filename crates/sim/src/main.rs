@@ -25,7 +25,7 @@ fn main() -> ExitCode {
     };
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        eprintln!("seed {} FAILED: a panic", SEED.load(Ordering::Relaxed));
+        eprintln!("seed {} FAILED: panic", SEED.load(Ordering::Relaxed));
         default(panic);
     }));
     if arguments.backups {
@@ -69,7 +69,7 @@ fn run_seeds(arguments: &Arguments) -> Summary {
                     (arguments.settings.clone(), failure)
                 };
                 let command = arguments::replay_command(failure.options.seed, &settings);
-                println!("{failure}\nto play it again: {command}");
+                println!("{failure}\nto replay it: {command}");
                 summary.failed.push((seed, reason, command));
             }
         }

@@ -53,34 +53,28 @@ impl Summary {
 
     pub fn progress(&self) -> String {
         let rate = self.seeds as f64 / self.elapsed.as_secs_f64();
-        format!("{} lives, {} failed, {rate:.1} a second", self.seeds, self.failed.len())
+        format!("{} runs, {} failed, {rate:.1} runs/s", self.seeds, self.failed.len())
     }
 
     fn write_totals(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Summary { seeds, totals, .. } = self;
         let (hours, elapsed) = (totals.took as f64 / 3.6e9, self.elapsed.as_secs_f64().max(1e-9));
         let rows = [
-            ("lives", format!("{seeds}, from seeds {} to {}", self.from, self.from + seeds - 1)),
+            ("runs", format!("{seeds}, seeds {} to {}", self.from, self.from + seeds - 1)),
             ("failed", self.failed.len().to_string()),
             (
                 "simulated time",
-                format!(
-                    "{hours:.1} hours; {:.0} hours in an hour of one processor core",
-                    hours * 3_600.0 / elapsed
-                ),
+                format!("{hours:.1} hours; {:.0} simulated hours per core-hour", hours * 3_600.0 / elapsed),
             ),
-            ("took", format!("{elapsed:.0} s, {:.1} lives a second", *seeds as f64 / elapsed)),
-            ("answered calls of clients", totals.answered.to_string()),
-            ("calls whose outcome no client knows", totals.unanswered.to_string()),
-            ("events shown to watchers", totals.watched.to_string()),
-            ("committed log entries", totals.entries.to_string()),
+            ("elapsed time", format!("{elapsed:.0} s, {:.1} runs/s", *seeds as f64 / elapsed)),
+            ("completed client calls", totals.answered.to_string()),
+            ("calls with an unknown outcome", totals.unanswered.to_string()),
+            ("watch events delivered", totals.watched.to_string()),
+            ("committed Raft log entries", totals.entries.to_string()),
             ("terms with a leader", totals.terms.to_string()),
-            ("restarts of members", totals.restarts.to_string()),
-            ("members added, and removed", format!("{}, {}", totals.joined, totals.removed)),
-            (
-                "members that stopped because a disk was put back to an older copy",
-                totals.contradicted.to_string(),
-            ),
+            ("member restarts", totals.restarts.to_string()),
+            ("members added, removed", format!("{}, {}", totals.joined, totals.removed)),
+            ("members that exited after a disk rollback", totals.contradicted.to_string()),
         ];
         writeln!(out, "| | |\n| --- | --- |")?;
         rows.iter().try_for_each(|(name, value)| writeln!(out, "| {name} | {value} |"))
@@ -90,10 +84,7 @@ impl Summary {
         if self.failed.is_empty() {
             return Ok(());
         }
-        writeln!(
-            out,
-            "\n## Lives that failed\n\nEach command plays the same life again and tells its story.\n"
-        )?;
+        writeln!(out, "\n## Failed runs\n\nEach command replays the run and prints its trace.\n")?;
         for (seed, description, command) in &self.failed {
             writeln!(
                 out,
@@ -108,13 +99,12 @@ impl Summary {
         let count = |path: RecoveryPath| self.totals.recoveries.get(&path).copied().unwrap_or(0);
         writeln!(
             out,
-            "\n## How members recovered\n\nWhat the code does only because something went wrong before, each of these \
-             in its own place.\n"
+            "\n## Recovery paths\n\nEach row is a code path that runs only after an earlier failure.\n"
         )?;
-        writeln!(out, "| times | crate | what is done |\n| ---: | --- | --- |")?;
+        writeln!(out, "| count | crate | recovery path |\n| ---: | --- | --- |")?;
         for (path, crate_name, description) in RecoveryPath::ALL {
             match (count(*path), exemption(*path)) {
-                (0, Some(reason)) => writeln!(out, "| - | `{crate_name}` | {description}. Not here: {reason} |")?,
+                (0, Some(reason)) => writeln!(out, "| - | `{crate_name}` | {description}. Exempt: {reason} |")?,
                 (count, _) => writeln!(out, "| {count} | `{crate_name}` | {description} |")?,
             }
         }
@@ -127,13 +117,10 @@ impl Summary {
         }
         writeln!(
             out,
-            "\n## Whether faults would be noticed\n\nEach of these faults was built into the simulation, never into \
-             the product, and lives were played until one failed.\n"
+            "\n## Injected bugs\n\nEach bug was injected into the simulator, never into the product, and seeds were \
+             run until one failed.\n"
         )?;
-        writeln!(
-            out,
-            "| fault | lives until it was noticed | median | how it showed |\n| --- | --- | ---: | --- |"
-        )?;
+        writeln!(out, "| bug | runs until caught | median | symptom |\n| --- | --- | ---: | --- |")?;
         for canary in &self.canaries {
             let runs: Vec<String> = canary.runs.iter().map(|runs| format_runs(*runs)).collect();
             writeln!(
@@ -151,7 +138,7 @@ impl Summary {
 }
 
 fn format_runs(runs: Option<u64>) -> String {
-    runs.map_or(format!("not in {MAX_RUNS}"), |runs| runs.to_string())
+    runs.map_or(format!("not caught in {MAX_RUNS}"), |runs| runs.to_string())
 }
 
 fn add<K: Ord + Copy>(totals: &mut BTreeMap<K, u64>, more: &BTreeMap<K, u64>) {
@@ -161,7 +148,7 @@ fn add<K: Ord + Copy>(totals: &mut BTreeMap<K, u64>, more: &BTreeMap<K, u64>) {
 }
 
 fn write_table(out: &mut fmt::Formatter<'_>, title: &str, rows: impl Iterator<Item = (String, u64)>) -> fmt::Result {
-    writeln!(out, "\n## {title}\n\n| times | what |\n| ---: | --- |")?;
+    writeln!(out, "\n## {title}\n\n| count | event |\n| ---: | --- |")?;
     for (description, count) in rows {
         writeln!(out, "| {count} | {description} |")?;
     }
@@ -172,11 +159,11 @@ impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             out,
-            "# Simulated clusters\n\nA life is a cluster of 1 to 7 members from its first start on: the product's own \
-             consensus, log, database, leases and watches, on simulated disks, clocks and links. For some seconds \
-             clients work, machines fail and operators change things; then all has to become well again. A life fails \
-             if a client or a watcher was told anything that etcd may not say, if members differ, or if they do not \
-             recover. Its seed decides everything: the same seed is the same life.\n"
+            "# Simulated clusters\n\nEach run bootstraps a cluster of 1 to 7 members: the product's own Raft, WAL, \
+             database, leases and watches, on simulated disks, clocks and links. For some seconds, clients send \
+             requests while faults are injected and an operator changes the cluster; then the cluster must recover. \
+             A run fails if a response or a watch event violates etcd's guarantees, if members diverge, or if they \
+             do not recover. Runs are deterministic: the same seed reproduces the same run.\n"
         )?;
         if self.seeds > 0 {
             self.write_totals(out)?;
@@ -185,14 +172,14 @@ impl fmt::Display for Summary {
                 let subject = if *is_member { "a member " } else { "" };
                 (format!("{subject}{description}"), *count)
             });
-            write_table(out, "What happened to them", happened)?;
+            write_table(out, "Faults and operator actions", happened)?;
             self.write_recoveries(out)?;
             let reached = self
                 .totals
                 .reached
                 .iter()
                 .map(|(description, count)| ((*description).to_owned(), *count));
-            write_table(out, "What else they came to", reached)?;
+            write_table(out, "Rare code paths reached", reached)?;
         }
         self.write_canaries(out)
     }

@@ -58,7 +58,7 @@ fn invariants_hold_with_three_members() {
         totals.answered > 10_000 && totals.restarts > 100 && totals.terms > 200 && totals.watched > 5_000,
         "{totals:?}"
     );
-    for path in ["a database was defragmented", "a member ended on an error of its disk"] {
+    for path in ["a database was defragmented", "a member exited on a disk error"] {
         assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
     }
 }
@@ -150,13 +150,13 @@ fn rare_paths_are_reached() {
         "members' hashes were compared",
         "a store was compacted automatically",
         "a database was defragmented automatically",
-        "a database was looked through",
-        "damage to a disk did no harm",
-        "damage to a disk was noticed",
+        "a database passed an integrity check",
+        "disk corruption was harmless",
+        "disk corruption was detected",
         "the cluster's version was raised",
-        "a full database had room again, and its alarm went",
-        "a message of another cluster was turned away",
-        "a cluster was well, and heard messages of minutes ago",
+        "a NOSPACE alarm was disarmed after space was reclaimed",
+        "a message from another cluster was rejected",
+        "a recovered cluster received messages that were delayed by minutes",
     ] {
         assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
     }
@@ -225,7 +225,9 @@ fn double_apply_after_crash_is_caught() {
 
 /// The corruption check also uses a read index, so a stale one can surface as a follower that is ahead of the leader.
 fn is_stale_read(failure: &str) -> bool {
-    failure.contains("not linearizable") || failure.contains("went back") || failure.contains("revision from follower")
+    failure.contains("not linearizable")
+        || failure.contains("violate real-time order")
+        || failure.contains("revision from follower")
 }
 
 #[test]
@@ -261,13 +263,13 @@ fn bugs_in_shared_decisions_are_caught() {
     use Operations::{ChangeMembers, None};
     for (bug, operations, symptom) in [
         (InjectedBug::ForwardFailureIsNotFound, None, "is reported as not found"),
-        (InjectedBug::CheckpointKept, None, "had to live until"),
+        (InjectedBug::CheckpointKept, None, "expired early"),
         (InjectedBug::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
         (InjectedBug::FirstClaimBelieved, None, "stops as removed"),
         (InjectedBug::CompactionsConfused, None, "false CORRUPT alarm"),
         (InjectedBug::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
         (InjectedBug::RetentionShort, None, "compacts to revision"),
-        (InjectedBug::DefragStopsEarly, None, "ends a defragmentation"),
+        (InjectedBug::DefragStopsEarly, None, "finishes a defragmentation"),
         (InjectedBug::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
         (InjectedBug::RetryWithoutFence, None, "is committed twice"),
         (InjectedBug::RetryAcrossSnapshot, None, "is committed twice"),
@@ -277,7 +279,7 @@ fn bugs_in_shared_decisions_are_caught() {
     }
     let failure = catch(InjectedBug::TimeoutIsRejection, 1_000, None);
     assert!(
-        failure.contains("not linearizable") || failure.contains("nobody wrote"),
+        failure.contains("not linearizable") || failure.contains("no client wrote"),
         "{failure}"
     );
     // The symptom varies: a rejected write takes effect, or the overload never ends.
@@ -298,7 +300,7 @@ fn bugs_that_lose_or_hide_data_are_caught() {
         (InjectedBug::NotCanonical, "etcd would encode differently"),
         (InjectedBug::OverwrittenEntriesReturn, "starts with overwritten entries"),
         (InjectedBug::CompactionAnnouncedLate, "installs a snapshot, a watcher"),
-        (InjectedBug::LeasesRunFromElection, "nobody could renew"),
+        (InjectedBug::LeasesRunFromElection, "before any client could renew"),
         (InjectedBug::EmptyRevisionCompared, "false CORRUPT alarm"),
     ] {
         let failure = catch(bug, 3_000, Operations::None);

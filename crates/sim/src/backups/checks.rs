@@ -1,4 +1,5 @@
-//! Invariants 1 to 4 of `docs/internals/backup-format.md#invariants`, checked at each write to the store and by real restores.
+//! Invariants 1 to 4 of `docs/internals/backup-format.md#invariants`, checked at each write to the store and by real
+//! restores.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -214,7 +215,7 @@ impl World {
         let real = |time: std::time::Duration| started + time.as_millis() as u64;
         let needed = self.models[cluster].index_before(real(until));
         require(needed <= position.index, 3, || {
-            format!("m{member} vouches for index {needed}, with {status:?}")
+            format!("m{member} claims a restorable time that requires index {needed}, but reports {status:?}")
         })?;
         // The member notices a lost object only at its next audit, and retention may have deleted an old position.
         let audited_since_loss = self.ledger.last_loss < status.audited.map(real);
@@ -228,7 +229,7 @@ impl World {
         let restored = restored.map_err(|error| format!("invariant 3: m{member} reports {status:?}, but: {error}"))?;
         let is_own = self.descends_from(cluster, (self.identify(&restored)?, position.index));
         require(is_own, 3, || format!("m{member} reports another cluster's backup: {status:?}"))?;
-        self.count("claims checked");
+        self.count("restorable positions checked");
         Ok(())
     }
 
@@ -279,9 +280,9 @@ impl World {
             .flat_map(|early| model.times_of(wall - early).map(move |time| time + early));
         let is_right = { times }.any(|time| (at(time.saturating_sub(RESOLUTION))..=at(time + 1)).contains(&revision));
         require(is_right || self.is_forked(history), 4, || {
-            format!("time {wall} gives {:?}", restored.reached)
+            format!("a restore to time {wall} reaches {:?}", restored.reached)
         })?;
-        self.count("times checked");
+        self.count("point-in-time restores checked");
         Ok(())
     }
 
@@ -303,7 +304,7 @@ impl World {
             restored.start_revision = reached.revision + BUMP as i64;
         }
         require(until == Until::Newest || reached.revision == revision, 4, || {
-            format!("{until} gives {reached:?}")
+            format!("a restore to {until} reaches {reached:?}")
         })?;
         let stored: Vec<_> = self
             .bucket
@@ -329,7 +330,7 @@ impl World {
         let restore_point = (history, reached.index, start);
         let earlier = *self.ledger.restored.entry(id).or_insert(restore_point);
         require(earlier == restore_point, 4, || {
-            format!("{earlier:?} and {restore_point:?} have one cluster ID")
+            format!("{earlier:?} and {restore_point:?} have the same cluster ID")
         })?;
         let image = restored.disk.read_file(Path::new(DATABASE)).map_err(|e| failed(&e))?;
         let mut model = Model::new(id, self.models.len(), Some(&image));

@@ -125,7 +125,7 @@ impl Log for Wal<'_> {
     fn read(&mut self, first: u64, last: u64, _: usize) -> Result<Vec<Entry>, LogError> {
         assert!(
             first <= last && last <= self.applied,
-            "{first} to {last} of {} applied",
+            "invalid read of entries {first} to {last}: the applied index is {}",
             self.applied
         );
         if first < self.first {

@@ -45,7 +45,7 @@ const FAULTS: [(Fault, &str); 13] = [
     (Fault::Partition, "partitions"),
     (Fault::Election, "elections"),
     (Fault::ClockStep, "clock steps"),
-    (Fault::Outage, "outages of the store"),
+    (Fault::Outage, "object store outages"),
     (Fault::LostObject, "lost objects"),
     (Fault::WipedBucket, "wiped buckets"),
     (Fault::PurgedWal, "purged WALs"),

@@ -46,6 +46,6 @@ fn lost_of_key(operations: &[&Operation], found: Option<Seen>) -> Vec<Lost> {
 
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "lost: {} (in its place: {:?})", self.write, self.found)
+        write!(f, "lost: {} (found instead: {:?})", self.write, self.found)
     }
 }

@@ -141,7 +141,7 @@ impl fmt::Display for Operation {
         write!(f, "client {client}, key {}, {:.6} s", key.0, *call as f64 / 1e9)?;
         match self.done {
             Some(Done { at, answer }) => write!(f, " to {:.6} s: {action:?} -> {answer:?}", at as f64 / 1e9),
-            None => write!(f, ", unanswered: {action:?}"),
+            None => write!(f, ", no response: {action:?}"),
         }
     }
 }

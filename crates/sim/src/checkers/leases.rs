@@ -89,6 +89,10 @@ impl Leases {
 impl fmt::Display for TooEarly {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (ended, until) = (self.ended as f64 / 1e9, self.until as f64 / 1e9);
-        write!(out, "lease {} ended at {ended:.3} s, and had to live until {until:.3} s", self.id)
+        write!(
+            out,
+            "lease {} expired early: at {ended:.3} s, but was valid until {until:.3} s",
+            self.id
+        )
     }
 }

@@ -131,7 +131,9 @@ fn explain(key: Key, operations: &[Operation]) -> Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let violation = match self {
-            Fault::GaveUp(key) => return write!(f, "key {}: gave up after {MAX_STEPS_PER_KEY} configurations", key.0),
+            Fault::GaveUp(key) => {
+                return write!(f, "key {}: the search reached its limit of {MAX_STEPS_PER_KEY} steps", key.0);
+            }
             Fault::Violation(violation) => violation,
         };
         let Violation {
@@ -143,7 +145,7 @@ impl fmt::Display for Fault {
         } = &**violation;
         writeln!(
             f,
-            "key {}: no order explains its first {answers} answers (until {:.6} s)",
+            "key {}: no linearization of its first {answers} responses (up to {:.6} s)",
             key.0,
             *until as f64 / 1e9
         )?;

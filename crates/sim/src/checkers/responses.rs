@@ -187,8 +187,8 @@ impl fmt::Display for Call {
 impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Wrong(call) => write!(out, "no state explains the answer: {call}"),
-            Fault::Future(call) => write!(out, "the answer is of a revision that nobody has made: {call}"),
+            Fault::Wrong(call) => write!(out, "the response does not match the store at its revision: {call}"),
+            Fault::Future(call) => write!(out, "the response has a revision that does not exist: {call}"),
             Fault::Time(fault) => fault.fmt(out),
         }
     }

@@ -75,8 +75,8 @@ pub fn check<O: Timed>(operations: &[O]) -> Result<usize, Box<Fault<O>>> {
 impl<O: fmt::Display> fmt::Display for Fault<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Shared(a, b) => write!(f, "two writes of one revision:\n  {a}\n  {b}"),
-            Fault::Backwards(a, b) => write!(f, "a revision went back:\n  {a}\n  then {b}"),
+            Fault::Shared(a, b) => write!(f, "two writes have the same revision:\n  {a}\n  {b}"),
+            Fault::Backwards(a, b) => write!(f, "revisions violate real-time order:\n  {a}\n  then {b}"),
         }
     }
 }

@@ -158,9 +158,9 @@ impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::Differs { revision, first, second } => {
-                write!(out, "revision {revision} changed different things:\n  {first:?}\n  {second:?}")
+                write!(out, "observers disagree on revision {revision}:\n  {first:?}\n  {second:?}")
             }
-            Fault::Gap { last, revision } => write!(out, "revision {revision} came after {last}"),
+            Fault::Gap { last, revision } => write!(out, "revision gap: {revision} follows {last}"),
             Fault::Impossible { before, event } => write!(out, "{event:?} cannot follow {before:?}"),
         }
     }

@@ -167,14 +167,14 @@ fn is_same(timeline: &Timeline, expected: &Event, event: &Event) -> bool {
 impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Unexpected { next, events } => write!(out, "waited for revision {next} and was shown {events:?}"),
+            Fault::Unexpected { next, events } => write!(out, "expected revision {next}, but received {events:?}"),
             Fault::Missing { next, events } => {
-                write!(out, "had all before revision {next} and was not shown {events:?}")
+                write!(out, "received all events before revision {next}, but missed {events:?}")
             }
             Fault::NotCompacted { next, compacted } => {
                 write!(
                     out,
-                    "wanted revision {next}, and was refused although only {compacted} is compacted"
+                    "was cancelled as compacted at revision {next}, but the compact revision is {compacted}"
                 )
             }
         }

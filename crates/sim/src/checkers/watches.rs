@@ -217,14 +217,14 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::OutOfOrder { before, after } => write!(f, "out of order: {before:?}, then {after:?}"),
-            Fault::Twice(event) => write!(f, "twice: {event:?}"),
-            Fault::Outside(event) => write!(f, "before the first revision asked for: {event:?}"),
+            Fault::Twice(event) => write!(f, "duplicate event: {event:?}"),
+            Fault::Outside(event) => write!(f, "event before the start revision: {event:?}"),
             Fault::Missing(write) => write!(f, "missing: {write}"),
             Fault::Different { event, write } => write!(f, "{event:?} should be {write}"),
-            Fault::FromNowhere(event) => write!(f, "nobody wrote {event:?}"),
-            Fault::Again { first, second } => write!(f, "one write happened twice: {first:?} and {second:?}"),
-            Fault::Torn { before, after } => write!(f, "something is missing between {before:?} and {after:?}"),
-            Fault::Withheld(event) => write!(f, "another watch was shown {event:?}"),
+            Fault::FromNowhere(event) => write!(f, "no client wrote {event:?}"),
+            Fault::Again { first, second } => write!(f, "a write took effect twice: {first:?} and {second:?}"),
+            Fault::Torn { before, after } => write!(f, "an event is missing between {before:?} and {after:?}"),
+            Fault::Withheld(event) => write!(f, "missed an event that another watch received: {event:?}"),
             Fault::Disagree(first, second) => write!(f, "two watches disagree: {first:?} and {second:?}"),
         }
     }

@@ -56,12 +56,12 @@ impl Cluster {
         let revision = requests::response(reply).map_or(0, |response| responses::revision(&response));
         if revision > self.timeline.last() && !self.has_rolled_back {
             let last = self.timeline.last();
-            return self.fail(format!("an answer is of revision {revision}, and {last} is the newest: {reply:?}"));
+            return self.fail(format!("a response has revision {revision}, but the newest is {last}: {reply:?}"));
         }
         if matches!(reply, Reply::NoLease)
             && let Some(lease) = self.clients.live_lease(id).filter(|_| !self.has_rolled_back)
         {
-            return self.fail(format!("lease {lease} is reported as not found, and exists"));
+            return self.fail(format!("lease {lease} is reported as not found, but exists"));
         }
         let Some((client, served)) = self.clients.on_reply(id, reply, self.now) else {
             return;

@@ -82,7 +82,7 @@ impl Cluster {
         self.trace.mark(self.now, host, template, [path.0 as u64, offset as u64, 0, 0]);
         match read_log_state(&disk, &config) {
             Ok(after) if after.preserves(&before) => {
-                self.reach("damage to a disk did no harm");
+                self.reach("disk corruption was harmless");
                 let segments = wal::segments(&intact.dyn_disk(), &config.wal_dir()).unwrap_or_default();
                 if segments.iter().rev().skip(1).any(|old| path.1.ends_with(old.to_string())) {
                     let content = intact.read_file(&path.1).expect("the file was listed");
@@ -90,7 +90,7 @@ impl Cluster {
                 }
             }
             Ok(after) => self.fail(format!(
-                "m{host} starts although {} is damaged at {offset}, with {} entries and {:?}; there were {} and {:?}",
+                "m{host} starts although {} is corrupt at {offset}, with {} entries and {:?}; expected {} and {:?}",
                 path.1.display(),
                 after.entries.len(),
                 after.hard_state,
@@ -98,7 +98,7 @@ impl Cluster {
                 before.hard_state,
             )),
             Err(_) => {
-                self.reach("damage to a disk was noticed");
+                self.reach("disk corruption was detected");
                 self.hosts[host].disk = intact;
             }
         }
@@ -118,7 +118,7 @@ impl Cluster {
                 host.disk.install_file(&path, &content).expect("the disk is healthy");
             }
         }
-        self.reach("damage to an old WAL segment was noticed at a later start");
+        self.reach("corruption of an old WAL segment was detected at a later startup");
         true
     }
 
@@ -136,8 +136,8 @@ impl Cluster {
             Err(error) => Some(error.to_string()),
         };
         match faults {
-            Some(fault) => self.fail(format!("a power cut would leave m{host} a damaged database: {fault}")),
-            None => self.reach("a database was looked through"),
+            Some(fault) => self.fail(format!("a power loss would corrupt the database of m{host}: {fault}")),
+            None => self.reach("a database passed an integrity check"),
         }
     }
 }

@@ -19,49 +19,49 @@ impl fmt::Display for Options {
         let on = |is_on: bool, text: &'static str| if is_on { text } else { "" };
         writeln!(
             out,
-            "the cluster: {} members; a tick is {} ms, an election {} ticks{}{}; a snapshot every {} entries, the \
-             newest {} are kept",
+            "cluster: {} members; tick {} ms, election timeout {} ticks{}{}; a snapshot every {} entries, {} \
+             catch-up entries",
             self.members,
             self.tick / 1_000,
             self.election_ticks,
             on(self.pre_vote, ", with pre-vote"),
-            on(self.drift > 0, "; clocks run apart"),
+            on(self.drift > 0, "; clocks drift"),
             self.snapshot_count,
             self.catch_up_entries,
         )?;
         writeln!(
             out,
-            "its links: {}, {} % of messages are lost and {} % come twice{}{}",
+            "network: latency {}, {} % of messages lost, {} % duplicated{}{}",
             MillisRange(self.delay),
             self.loss_percent,
             self.twice_percent,
-            on(self.late_permille > 0, ", some much later"),
-            on(self.held_back, ", by minutes"),
+            on(self.late_permille > 0, ", some delayed"),
+            on(self.held_back, " by minutes"),
         )?;
         writeln!(
             out,
-            "its disks: a sync takes {}, an entry is applied in {}",
+            "disks: sync latency {}, apply latency {}",
             MillisRange(self.log_delay),
             MillisRange(self.apply_delay)
         )?;
         writeln!(
             out,
-            "its clients: {}, who think for {} between two calls; {} watchers",
+            "clients: {}, with a think time of {}; {} watchers",
             self.clients,
             MillisRange(self.think),
             self.watchers
         )?;
         let operation = match self.operations {
-            Operations::None => "nothing",
+            Operations::None => "none",
             Operations::ChangeMembers => "members are added, removed and moved",
-            Operations::PutDisksBack => "disks are put back to an older copy",
-            Operations::ForceNewCluster => "one member begins a new cluster",
+            Operations::PutDisksBack => "disks are rolled back to an older copy",
+            Operations::ForceNewCluster => "one member restarts with --force-new-cluster",
             Operations::Restore => "a snapshot is restored",
         };
-        write!(out, "planned: {operation}; ")?;
+        write!(out, "operator action: {operation}; ")?;
         match self.fault_every {
             0 => writeln!(out, "no faults"),
-            every => writeln!(out, "a fault every {} s at most", every as f64 * 2.0 / 1e6),
+            every => writeln!(out, "at most {} s between faults", every as f64 * 2.0 / 1e6),
         }
     }
 }

@@ -224,9 +224,9 @@ impl Cluster {
             .as_ref()
             .is_some_and(super::incarnation::Incarnation::leads);
         self.reach(if leads {
-            "a leader stood still just after it answered"
+            "a leader was paused right after it replied"
         } else {
-            "a follower stood still just after it answered"
+            "a follower was paused right after it replied"
         });
         self.pause(host);
     }
@@ -301,7 +301,7 @@ impl Cluster {
                 self.hosts[host].kill(&mut self.rng)
             }
             Err(Stop(reason)) if !self.hosts[host].is_disk_dead() => {
-                self.fail(format!("m{host} does not stop: {reason}"))
+                self.fail(format!("m{host} fails to shut down cleanly: {reason}"))
             }
             Err(_) => self.hosts[host].finish_crash(&mut self.rng),
             Ok(()) => {}

@@ -47,7 +47,10 @@ impl Cluster {
     }
 
     pub(super) fn describe_unrecovered(&self) -> String {
-        let mut text = format!("not well {} s after the faults:", self.options.recovery_timeout() / super::SECOND);
+        let mut text = format!(
+            "not recovered {} s after the faults ended:",
+            self.options.recovery_timeout() / super::SECOND
+        );
         for (number, host) in self.hosts.iter().enumerate() {
             match &host.incarnation {
                 None if !host.is_member => {}
@@ -75,7 +78,7 @@ impl Cluster {
         self.clients.finish();
         let running: Vec<&Incarnation> = self.hosts.iter().filter_map(|host| host.incarnation.as_ref()).collect();
         let Some(first) = running.first() else {
-            return Err("no member".into());
+            return Err("no member is running".into());
         };
         let state = first.state_hash().map_err(stop)?;
         let database = first.database_hash().map_err(stop)?;
@@ -83,14 +86,14 @@ impl Cluster {
             let other = (incarnation.state_hash().map_err(stop)?, incarnation.database_hash().map_err(stop)?);
             if other != (state, database) {
                 return Err(format!(
-                    "members differ in the end: {state:?}, {database:x} (m0) and {other:x?} (m{number})"
+                    "final states differ: {state:?}, {database:x} (m0) and {other:x?} (m{number})"
                 ));
             }
         }
         for (number, watcher) in self.watchers.iter_mut().enumerate() {
             let host = number % running.len();
             let finished = watcher.finish(host, running[host], &self.timeline, state.revision);
-            finished.map_err(|what| format!("watch {number}, in the end: {what}"))?;
+            finished.map_err(|what| format!("watch {number}, at the end of the run: {what}"))?;
         }
         let last = self.read_registers(first)?;
         self.check_histories()?;
@@ -127,7 +130,7 @@ impl Cluster {
             events: events.filter_map(requests::event).collect(),
         };
         let checked = watches::check(&self.clients.history, &[all]);
-        checked.map(drop).map_err(|(_, fault)| format!("the history: {fault}"))
+        checked.map(drop).map_err(|(_, fault)| format!("watch history: {fault}"))
     }
 
     /// The final content of the register keys.

@@ -106,7 +106,7 @@ impl Cluster {
             (Body::AuthUserGrantRole, grant.encode_to_vec()),
             (Body::AuthEnable, pb::AuthEnableRequest {}.encode_to_vec()),
         ]);
-        self.reach("authentication was switched on");
+        self.reach("authentication was enabled");
     }
 
     /// The lowest version of all members, or `None` if one of them is down.
@@ -185,7 +185,7 @@ impl Cluster {
         };
         if alarms.is_empty() {
             if std::mem::take(&mut self.was_full) {
-                self.reach("a full database had room again, and its alarm went");
+                self.reach("a NOSPACE alarm was disarmed after space was reclaimed");
             }
             return;
         }

@@ -64,43 +64,43 @@ impl InjectedBug {
         (
             "ack",
             InjectedBug::AckBeforeSync,
-            "the log's batches are acknowledged when they are written, before they are synced",
+            "WAL batches are acknowledged before they are synced",
         ),
         (
             "twice",
             InjectedBug::ApplyTwice,
-            "after a start the newest request that the database holds is given its effect once more",
+            "startup applies the newest put in the database a second time",
         ),
         (
             "index",
             InjectedBug::IndexApart,
-            "the consistent index is written after its data, and a crash comes between",
+            "the consistent index is written after its data, and the member crashes in between",
         ),
         (
             "read",
             InjectedBug::ReadOfTheDeposed,
-            "who believes to lead answers linearizable reads without asking anybody",
+            "a member that believes it is the leader serves linearizable reads without a read index",
         ),
-        ("removed", InjectedBug::ReadOfTheRemoved, "who was removed does so until it ends"),
+        (
+            "removed",
+            InjectedBug::ReadOfTheRemoved,
+            "a removed member serves linearizable reads without a read index",
+        ),
         (
             "lost",
             InjectedBug::LostHistory,
-            "a member goes on when its leader's log contradicts what it has committed",
+            "a member keeps running when the leader's Raft log contradicts its committed entries",
         ),
         (
             "vote",
             InjectedBug::VoteForgotten,
-            "a vote and its term reach the disk with the next entries only",
+            "a vote and its term are not persisted until the next entries are",
         ),
-        (
-            "change",
-            InjectedBug::ChangeEarly,
-            "a change of the members is applied one entry early",
-        ),
+        ("change", InjectedBug::ChangeEarly, "a membership change is applied one entry early"),
         (
             "proposal",
             InjectedBug::ProposalTwice,
-            "a proposal that is sent on to the leader may arrive twice",
+            "a proposal that is forwarded to the leader may arrive twice",
         ),
         (
             "snapshot",
@@ -110,7 +110,7 @@ impl InjectedBug {
         (
             "pages",
             InjectedBug::PagesReused,
-            "pages are written anew while a snapshot is read from them",
+            "pages are reused while a snapshot is read from them",
         ),
         (
             "compaction",
@@ -120,17 +120,13 @@ impl InjectedBug {
         (
             "watch",
             InjectedBug::WatchLate,
-            "a watch that ended behind a compaction goes on one revision late",
+            "a watch that a compaction cancelled resumes one revision late",
         ),
-        (
-            "lease",
-            InjectedBug::LeaseOfTheDeposed,
-            "who led once goes on ending the leases that it knew",
-        ),
+        ("lease", InjectedBug::LeaseOfTheDeposed, "a former leader keeps expiring leases"),
         (
             "forward",
             InjectedBug::ForwardFailureIsNotFound,
-            "a lease request whose forwarding fails is answered as not found",
+            "a failure to forward a lease request is reported as lease not found",
         ),
         (
             "checkpoint",
@@ -185,7 +181,7 @@ impl InjectedBug {
         (
             "order",
             InjectedBug::AnswerBeforeApplied,
-            "callers are answered before Raft learns what was applied",
+            "callers get their responses before Raft learns the applied index",
         ),
         (
             "unfenced-retry",
@@ -205,7 +201,7 @@ impl InjectedBug {
         (
             "overwritten",
             InjectedBug::OverwrittenEntriesReturn,
-            "a start replays overwritten entries that follow its snapshot",
+            "startup replays overwritten entries that follow its snapshot",
         ),
         (
             "watch-gap",
@@ -215,7 +211,7 @@ impl InjectedBug {
         (
             "lease-clock",
             InjectedBug::LeasesRunFromElection,
-            "leases run out from the election on, while none can be renewed yet",
+            "lease TTLs count down from the election, before the leader can renew leases",
         ),
         (
             "empty-hash",

@@ -47,7 +47,7 @@ impl Invariants {
         if first == leader {
             Ok(())
         } else {
-            Err(format!("two leaders of term {term}: {first:x} (m{by}) and {leader:x} (m{host})"))
+            Err(format!("two leaders in term {term}: {first:x} (m{by}) and {leader:x} (m{host})"))
         }
     }
 
@@ -64,8 +64,8 @@ impl Invariants {
             Ok(())
         } else {
             Err(format!(
-                "two committed entries at index {index}: term {first_term}, sum {first_checksum:x} (m{by}) and term \
-                 {term}, sum {checksum:x} (m{host})"
+                "two committed entries at index {index}: term {first_term}, checksum {first_checksum:x} (m{by}) and \
+                 term {term}, checksum {checksum:x} (m{host})"
             ))
         }
     }

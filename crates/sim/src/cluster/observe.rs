@@ -65,7 +65,7 @@ impl Cluster {
         self.check_decisions(host, out);
         let is_healthy = !self.has_rolled_back && !self.hosts[host].is_disk_failing();
         if let Some(reason) = out.rejection.take().filter(|_| is_healthy) {
-            self.fail(format!("m{host} refuses a message: {reason}"));
+            self.fail(format!("m{host} rejects a message: {reason}"));
         }
         for path in out.reached.drain(..) {
             self.reach(path);
@@ -75,7 +75,7 @@ impl Cluster {
     fn check_install_observation(&self, observation: InstallObservation) -> Result<(), String> {
         let revision = observation.range.header.map_or(0, |header| header.revision);
         if !self.timeline.state(revision).values().eq(&observation.range.kvs) {
-            return Err(format!("a read of revision {revision} shows {:?}", observation.range.kvs));
+            return Err(format!("a read at revision {revision} returns {:?}", observation.range.kvs));
         }
         let mut checker = WatchChecker::new(observation.watch);
         let result = observation

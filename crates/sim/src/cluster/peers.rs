@@ -126,7 +126,7 @@ impl Cluster {
                 self.reach("a member yielded to a forced cluster");
                 self.restart_cleanly(host);
             }
-            Step::Stop(by) => self.fail(format!("m{host} stops as removed, and is not: claimed by {by:?}")),
+            Step::Stop(by) => self.fail(format!("m{host} stops as removed, but is still a member: claimed by {by:?}")),
         }
     }
 

@@ -95,7 +95,7 @@ pub(super) fn run(options: Options) -> Result<Report, Box<Failure>> {
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("(no text)")
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("(no message)")
 }
 
 impl Cluster {
@@ -187,7 +187,7 @@ impl Cluster {
                 return Err(failure);
             }
         }
-        Err("the run has no events any more".into())
+        Err("the event queue is empty before the run has finished".into())
     }
 
     /// Whether all held-back messages have arrived. If not, each member must serve another write after the last one
@@ -197,7 +197,7 @@ impl Cluster {
         if last <= self.now {
             return true;
         }
-        self.reach("a cluster was well, and heard messages of minutes ago");
+        self.reach("a recovered cluster received messages that were delayed by minutes");
         self.faults_ended_at = Some(last);
         self.probed.fill(false);
         for host in 0..self.hosts.len() {
@@ -461,7 +461,7 @@ impl Cluster {
                     "ends on an error of its disk: after call {}",
                     [self.hosts[host].disk.calls(), 0, 0, 0],
                 );
-                self.reach("a member ended on an error of its disk");
+                self.reach("a member exited on a disk error");
                 // After a failed directory sync, syncs keep failing until the file system is remounted.
                 if self.faults_ended_at.is_some() || self.rng.one_in(3) {
                     self.hosts[host].power_cut(&mut self.rng);
@@ -471,7 +471,7 @@ impl Cluster {
                 return self.schedule_restart(host);
             }
             if !self.has_rolled_back || !stop.is_contradiction() {
-                return self.fail(format!("m{host} stops: {}", stop.0));
+                return self.fail(format!("m{host} exits unexpectedly: {}", stop.0));
             }
             // The member stays down, because an operator must decide which history is valid.
             self.trace.mark(self.now, host, "stops, contradicted by its leader", [0; 4]);

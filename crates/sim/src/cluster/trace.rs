@@ -136,7 +136,7 @@ impl fmt::Display for Line {
 
 impl fmt::Display for Trace {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "what was done to the cluster:")?;
+        writeln!(out, "faults and operator actions:")?;
         for line in &self.marked {
             writeln!(out, "  {line}")?;
         }

@@ -44,16 +44,16 @@ impl Cluster {
         if let Some(incarnation) = incarnation.filter(|incarnation| incarnation.member.0 != message.to.unwrap_or(0)) {
             let is_known = incarnation.parts.cluster.member(sender).is_some() || knows_removal(incarnation);
             self.reach(if is_known {
-                "a message for the member before was turned away"
+                "a message for the host's previous member was rejected"
             } else {
-                "a message of another cluster was turned away"
+                "a message from another cluster was rejected"
             });
             return true;
         }
         if !incarnation.is_some_and(knows_removal) {
             return false;
         }
-        self.reach("a message of a removed member was turned away");
+        self.reach("a message from a removed member was rejected");
         true
     }
 

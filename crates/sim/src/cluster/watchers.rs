@@ -122,7 +122,7 @@ impl Watcher {
         let mut found = Vec::new();
         loop {
             let page = incarnation.parts.store.range(&request).and_then(|response| response.into_message());
-            let page = page.map_err(|error| format!("a list: {error}"))?;
+            let page = page.map_err(|error| format!("a list failed: {error}"))?;
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }
@@ -139,7 +139,7 @@ impl Watcher {
         let mut state = timeline.state(revision);
         state.retain(|key, _| is_in_range(key, &create.key, &create.range_end));
         if !state.values().eq(&found) {
-            return Err(format!("a list at revision {revision} shows {found:?}, and there was {state:?}"));
+            return Err(format!("a list at revision {revision} returned {found:?}, expected {state:?}"));
         }
         self.checker.begin_at(revision + 1);
         self.has_to_list = false;

@@ -77,7 +77,7 @@ fn stale_read_is_reported_with_shortest_prefix() {
     assert_eq!(violation.ordered, history[..2]);
     let text = Fault::Violation(Box::new(violation)).to_string();
     assert!(
-        text.contains("first 3 answers") && text.contains("cannot be next:  client 2"),
+        text.contains("first 3 responses") && text.contains("cannot be next:  client 2"),
         "{text}"
     );
 }
@@ -240,7 +240,7 @@ proptest! {
         prop_assert!(mutated || expected, "a generated history is linearizable");
         match check(&history) {
             Ok(_) => prop_assert!(expected, "accepted a non-linearizable history: {history:#?}"),
-            Err(Fault::GaveUp(key)) => prop_assert!(false, "gave up on {key:?}"),
+            Err(Fault::GaveUp(key)) => prop_assert!(false, "reached the step limit on {key:?}"),
             Err(Fault::Violation(violation)) => {
                 prop_assert!(!expected, "rejected a linearizable history: {history:#?}\n{violation:?}");
                 // The reported prefix is not linearizable, but the one without its last response is.
@@ -273,7 +273,7 @@ fn large_histories() {
         let started = std::time::Instant::now();
         let counts = check(&history).unwrap_or_else(|fault| panic!("{keys} keys: {fault}"));
         println!(
-            "{keys} keys: {} operations, {} unanswered, {:?}",
+            "{keys} keys: {} operations, {} without a response, {:?}",
             counts.operations,
             counts.unanswered,
             started.elapsed()

@@ -108,8 +108,8 @@ fn timed_out_write_has_at_most_one_event() {
     let watch = |events: Vec<Event>| Watch { first: 2, last: 9, events };
     assert_eq!(watches::check(&[lost], &[watch(vec![])]), Ok(0));
     assert_eq!(watches::check(&[lost], &[watch(vec![event(2, 1)])]), Ok(1));
-    assert!(fault(&[lost], &[watch(vec![event(2, 1), event(3, 2)])]).contains("happened twice"));
-    assert!(fault(&[], &[watch(vec![event(2, 1)])]).contains("nobody wrote"));
+    assert!(fault(&[lost], &[watch(vec![event(2, 1), event(3, 2)])]).contains("took effect twice"));
+    assert!(fault(&[], &[watch(vec![event(2, 1)])]).contains("no client wrote"));
     // If one watcher receives the event, all others must too.
     assert!(fault(&[lost], &[watch(vec![event(2, 1)]), watch(vec![])]).contains("another watch"));
     let other = Event {
@@ -129,11 +129,11 @@ fn watch_violations_are_detected() {
         fault(&operations, &[watch])
     };
     assert!(fault_after(&|events| events.swap(10, 11)).contains("out of order"));
-    assert!(fault_after(&|events| events.insert(10, events[10])).contains("twice"));
+    assert!(fault_after(&|events| events.insert(10, events[10])).contains("duplicate event"));
     assert!(fault_after(&|events| events.truncate(events.len() - 1)).contains("missing"));
-    assert!(fault_after(&|events| events[10].key = Key(99)).contains("something is missing"));
+    assert!(fault_after(&|events| events[10].key = Key(99)).contains("an event is missing"));
     assert!(fault_after(&|events| events[0].value = Some(Value(1_000_000))).contains("should be"));
-    assert!(fault_after(&|events| events[0].revision = 1).contains("before the first"));
+    assert!(fault_after(&|events| events[0].revision = 1).contains("before the start revision"));
     // The versions alone reveal a gap, even if no write was acknowledged.
     let gap = watch
         .events

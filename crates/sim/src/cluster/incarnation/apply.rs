@@ -172,7 +172,7 @@ impl Incarnation {
             }
             ApplyEffect::Answer(response) => {
                 if matches!(response.result, Ok(Response::Members(_))) && self.reported_applied < self.applied() {
-                    out.violation = Some("answers a membership change that Raft still holds as pending".to_owned());
+                    out.violation = Some("replies to a membership change that Raft still holds as pending".to_owned());
                 }
                 self.finish(response.id, Reply::Applied(response.result), out);
             }
@@ -201,7 +201,7 @@ impl Incarnation {
                 // An installed snapshot was compacted past this watch. Other members have reported the skipped
                 // revisions.
                 self.apply.changes = watch_changes(store);
-                out.reached.push("a watch ended behind a compaction");
+                out.reached.push("a compaction cancelled a watch");
                 continue;
             }
             for encoded in response.events.iter() {

@@ -30,7 +30,7 @@ impl Incarnation {
         if matches!(current.step().map_err(stop)?, mvcc::Step::More) {
             return Ok(());
         }
-        out.reached.push("a compaction came to its end");
+        out.reached.push("a compaction finished");
         let revision = current.revision();
         self.compact.current = None;
         // A compaction has a hash only if the previous one was complete.

@@ -93,7 +93,7 @@ impl Incarnation {
             .serving
             .is_none_or(|since| self.now < since + self.gate.election_timeout);
         if is_early && proposals.iter().any(is_expiry) {
-            out.violation = Some("expires a lease that nobody could renew with it".to_owned());
+            out.violation = Some("expires a lease before any client could renew it with this leader".to_owned());
         }
     }
 

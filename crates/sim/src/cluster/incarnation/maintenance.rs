@@ -99,7 +99,7 @@ impl Incarnation {
                     out.reached.push("a database was defragmented automatically");
                     let (size, free) = (member.backend.size(), committer.free_bytes());
                     if free > 2 * MIN_FREE_BYTES && free > size / 2 {
-                        out.violation = Some(format!("ends a defragmentation with {free} of {size} bytes free"));
+                        out.violation = Some(format!("finishes a defragmentation with {free} of {size} bytes free"));
                     }
                     return Ok(());
                 }

@@ -42,7 +42,7 @@ impl Incarnation {
                 return self.confirm(id, Waiter::Quota(write), Input::Read(ReadContext(id)), out);
             }
             Verdict::Wait if write.pauses < MAX_PAUSES => {
-                out.reached.push("a write waited for room in a prefix quota");
+                out.reached.push("a write waited for capacity in a prefix quota");
                 write.pauses += 1;
                 out.work.push((Work::Quota(write), Actor::Other(PAUSE_MICROS)));
                 return Ok(());
@@ -67,7 +67,7 @@ impl Incarnation {
     pub(super) fn check_meters(&self, out: &mut Output) -> Result<(), Stop> {
         let (table, store) = (self.handles.prefix_quotas.table(), &self.parts.store);
         if table.revision != store.mod_revision(quotas::KEY.as_bytes()) {
-            out.violation = Some(format!("has the outdated quotas of revision {}", table.revision));
+            out.violation = Some(format!("has stale prefix quotas from revision {}", table.revision));
         }
         for quota in table.quotas() {
             let from_prefix = RangeRequest {
@@ -85,7 +85,7 @@ impl Incarnation {
                 (keys + 1, bytes + (pair.key.len() + pair.value.len()) as u64)
             });
             if scanned != (quota.keys, quota.bytes) {
-                out.violation = Some(format!("meters {quota:?}, and a scan finds {scanned:?}"));
+                out.violation = Some(format!("meters {quota:?}, but a scan finds {scanned:?}"));
             }
         }
         Ok(())

@@ -27,7 +27,7 @@ impl Incarnation {
             return if is_off { Err(error) } else { Ok(false) };
         }
         if !is_complete {
-            out.reached.push("a snapshot broke off");
+            out.reached.push("a snapshot transfer was interrupted");
             return Ok(false);
         }
         if let Err(Stop(reason)) = self.check_image(&incoming) {

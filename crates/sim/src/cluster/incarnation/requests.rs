@@ -102,7 +102,7 @@ impl Incarnation {
         out: &mut Output,
     ) -> Result<(), Stop> {
         let applied = self.applied();
-        assert!(index.0 <= applied, "reads at {} while {applied} is applied", index.0);
+        assert!(index.0 <= applied, "read index {} is above the applied index {applied}", index.0);
         for ReadContext(id) in reads {
             match self.waiters.remove(&id) {
                 Some(Waiter::Read(call_id, request)) => {
