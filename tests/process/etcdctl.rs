@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 
 use compat::protojson::base64_decode;
 use serde_json::Value;
-use testkit::member::{Member, MemberSpec};
+use testkit::member::{Member, MemberSpec, Signal};
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
 /// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
@@ -114,7 +114,7 @@ fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     );
     let mut lines = BufReader::new(keeper.stdout.take().unwrap()).lines().map(Result::unwrap).peekable();
     lines.peek().expect("a renewal");
-    first.signal("-STOP");
+    first.signal(Signal::STOP);
     assert!(lines.any(|line| line.contains("TTL(600)")));
     keeper.kill().unwrap();
     keeper.wait().unwrap();

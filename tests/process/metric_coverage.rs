@@ -12,7 +12,7 @@ use http2::{Encoded, Metadata};
 use prost::Message;
 use server::metrics::is_idle;
 
-use testkit::member::{Member, MemberSpec};
+use testkit::member::{Member, MemberSpec, Signal};
 use testkit::ports::free_port;
 use testkit::requests::{call, connect, exchange, gofail, http, http_post};
 use testkit::wait::{WAIT_TIMEOUT, until};
@@ -173,8 +173,8 @@ impl ScrapedCluster {
         }
     }
 
-    fn signal(&self, index: usize, name: &str) {
-        self.members[index].as_ref().expect("the member is running").signal(name);
+    fn signal(&self, index: usize, signal: Signal) {
+        self.members[index].as_ref().expect("the member is running").signal(signal);
     }
 
     fn set_failpoint(&self, index: usize, name: &str, terms: &str) {
@@ -328,10 +328,10 @@ async fn exercise_stalls(cluster: &mut ScrapedCluster, leader: usize) {
     cluster.wait_for_metric(&[leader], "etcd_server_proposals_pending").await;
     (0..3).for_each(|index| cluster.clear_failpoint(index, "walBeforeSync"));
     putting.await.expect("the task does not panic").expect("a put");
-    cluster.signal(leader, "-STOP");
+    cluster.signal(leader, Signal::STOP);
     // Longer than two heartbeat intervals, and shorter than the election timeout. The pause itself is the fault.
     tokio::time::sleep(Duration::from_millis(400)).await;
-    cluster.signal(leader, "-CONT");
+    cluster.signal(leader, Signal::CONT);
     cluster
         .wait_for_metric(&[0, 1, 2], "etcd_server_heartbeat_send_failures_total")
         .await;

@@ -34,7 +34,7 @@ impl Cluster {
             .collect::<anyhow::Result<_>>()?;
         let mut cluster = Cluster { members, network };
         for member in &mut cluster.members {
-            member.start()?;
+            member.start();
         }
         Ok(cluster)
     }
@@ -65,7 +65,7 @@ impl Cluster {
         let started = Instant::now();
         loop {
             for member in &mut self.members {
-                if let Some(status) = member.try_wait()? {
+                if let Some(status) = member.try_wait() {
                     bail!("m{} exited unexpectedly with {status}\n{}", member.number, member.log_tail());
                 }
             }

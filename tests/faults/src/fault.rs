@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use rustix::process::Signal;
 use sim::cluster::SimRng;
+use testkit::member::Signal;
 
 use crate::cluster::Cluster;
 use crate::options::{BinaryKind, Options};
@@ -210,7 +210,7 @@ impl InjectedFault {
         match self.fault {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny | Fault::TermLeader | Fault::KillEither => {
                 member.wait_for_exit(Duration::from_secs(30)).await?;
-                member.start()?;
+                member.start();
             }
             Fault::PauseLeader | Fault::PauseAny => member.signal(Signal::CONT)?,
             Fault::CutLeader
@@ -225,13 +225,13 @@ impl InjectedFault {
                 // The member may have exited, as etcd and Quorate do when a write fails, or be stuck. An operator
                 // restarts it in either case.
                 member.free_disk()?;
-                if member.try_wait()?.is_none() && member.is_running() {
+                if member.try_wait().is_none() && member.is_running() {
                     member.signal(Signal::TERM)?;
                     if member.wait_for_exit(Duration::from_secs(10)).await.is_err() {
                         bail!("m{} did not exit on a full disk or after SIGTERM", member.number);
                     }
                 }
-                member.start()?;
+                member.start();
             }
         }
         Ok(())

@@ -1,20 +1,20 @@
-//! A member process in its own network namespace. Every restart uses the same flags.
+//! A member on the simulated network, and the faults of its disk and clock. Every restart uses the same flags.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use client::Client;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::endpoints::Endpoints;
 use crate::options::{BinaryKind, Options};
 use testkit::certificates::TestCa;
-use testkit::network::{address, namespace};
+use testkit::member::{MemberSpec, Signal};
+use testkit::network::address;
 use testkit::sandbox::command;
 
 /// The gofail port of a member that was built with failpoints.
@@ -27,14 +27,11 @@ pub struct Member {
     /// For status and leadership requests, with a short timeout and no retries.
     pub control: Client,
     dir: PathBuf,
-    binary: PathBuf,
-    flags: Vec<String>,
-    variables: Vec<(&'static str, String)>,
-    child: Option<Child>,
+    spec: MemberSpec,
+    process: Option<testkit::member::Member>,
     /// The number of starts, which identifies the current incarnation.
     pub starts: Arc<AtomicU64>,
     has_own_disk: bool,
-    fsync_delay: Duration,
 }
 
 /// The settings that all members of a cluster share.
@@ -96,30 +93,32 @@ impl ClusterSpec<'_> {
                 &["-t", "tmpfs", "-o", &format!("size={bytes}"), "none", &dir.display().to_string()],
             )?;
         }
-        let mut variables = Vec::new();
+        let mut spec = MemberSpec::on_ports(&dir, 2379, 2380);
+        spec.host = Some(number);
+        spec.binary = Some(self.options.binary(kind)?.clone());
+        spec.arguments = Some(self.flags(number, &spec.data));
+        // The log is outside the member's directory, whose disk may be full.
+        spec.log = dir.with_extension("log");
+        if self.options.is_production {
+            spec.fsync_delay = production::FSYNC;
+        }
+        let mut set = |name: &str, value: String| spec.environment.push((name.to_owned(), value));
         if kind == BinaryKind::Ours && self.options.has_failpoints {
-            variables.push(("GOFAIL_HTTP", format!("{}:{GOFAIL_PORT}", address(number))));
+            set("GOFAIL_HTTP", format!("{}:{GOFAIL_PORT}", address(number)));
         }
         if let (BinaryKind::Ours, Some(library)) = (kind, &self.options.faketime) {
             std::fs::write(clock_file(&dir), "+0")?;
-            variables.push(("LD_PRELOAD", library.display().to_string()));
-            variables.push(("FAKETIME_TIMESTAMP_FILE", clock_file(&dir).display().to_string()));
-            variables.push(("FAKETIME_CACHE_DURATION", String::from("1")));
-            variables.push(("FAKETIME_DONT_FAKE_MONOTONIC", String::from("1")));
+            set("LD_PRELOAD", library.display().to_string());
+            set("FAKETIME_TIMESTAMP_FILE", clock_file(&dir).display().to_string());
+            set("FAKETIME_CACHE_DURATION", String::from("1"));
+            set("FAKETIME_DONT_FAKE_MONOTONIC", String::from("1"));
         }
         Ok(Member {
             number,
             control: self.endpoints()?.client(usize::from(number) - 1, Duration::from_secs(2)),
-            binary: self.options.binary(kind)?.clone(),
-            flags: self.flags(number, &dir.join("data")),
             dir,
-            variables,
-            fsync_delay: if self.options.is_production {
-                production::FSYNC
-            } else {
-                Duration::ZERO
-            },
-            child: None,
+            spec,
+            process: None,
             starts: Arc::default(),
             has_own_disk: self.disk_bytes.is_some(),
         })
@@ -131,54 +130,34 @@ fn clock_file(dir: &Path) -> PathBuf {
 }
 
 impl Member {
-    pub fn start(&mut self) -> anyhow::Result<()> {
-        assert!(self.child.is_none(), "m{} is already running", self.number);
+    pub fn start(&mut self) {
+        assert!(self.process.is_none(), "m{} is already running", self.number);
         self.starts.fetch_add(1, Ordering::Relaxed);
-        // The log is outside the member's directory, whose disk may be full.
-        let log = File::options().create(true).append(true).open(self.dir.with_extension("log"))?;
-        let mut command = Command::new("ip");
-        command
-            .args(["netns", "exec", &namespace(self.number)])
-            .arg(&self.binary)
-            .args(&self.flags)
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let child = testkit::slow_fsync::spawn(&mut command, self.fsync_delay)
-            .with_context(|| format!("failed to start m{}", self.number))?;
-        self.child = Some(child);
-        Ok(())
+        self.process = Some(self.spec.spawn());
     }
 
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let child = self.child.as_ref().with_context(|| format!("m{} is not running", self.number))?;
-        let pid = i32::try_from(child.id())
-            .ok()
-            .and_then(Pid::from_raw)
-            .context("invalid process ID")?;
-        Ok(kill_process(pid, signal)?)
+        let process = self.process.as_ref().with_context(|| format!("m{} is not running", self.number))?;
+        process.signal(signal);
+        Ok(())
     }
 
     /// Reaps the process if it has exited, and returns its exit status once.
-    pub fn try_wait(&mut self) -> anyhow::Result<Option<ExitStatus>> {
-        let Some(child) = &mut self.child else { return Ok(None) };
-        let status = child.try_wait()?;
-        if status.is_some() {
-            self.child = None;
-        }
-        Ok(status)
+    pub fn try_wait(&mut self) -> Option<ExitStatus> {
+        let status = self.process.as_mut()?.exit_status()?;
+        self.process = None;
+        Some(status)
     }
 
     pub fn is_running(&self) -> bool {
-        self.child.is_some()
+        self.process.is_some()
     }
 
     /// Waits for the process to exit, without signalling it.
     pub async fn wait_for_exit(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.try_wait()? {
+            if let Some(status) = self.try_wait() {
                 return Ok(status);
             }
             if started.elapsed() > timeout {
@@ -188,18 +167,9 @@ impl Member {
         }
     }
 
-    /// Sends SIGKILL if the process is running or paused, and reaps it.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
-        if let Some(mut child) = self.child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
-        Ok(())
-    }
-
     /// The last lines of its log.
     pub fn log_tail(&self) -> String {
-        let text = std::fs::read(self.dir.with_extension("log")).unwrap_or_default();
+        let text = std::fs::read(&self.spec.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(12)..].join("\n")
@@ -234,7 +204,8 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        let _ = self.kill();
+        // The process must be killed before its disk can be unmounted.
+        self.process = None;
         if self.has_own_disk {
             let _ = command("umount", &[&self.dir.display().to_string()]);
         }

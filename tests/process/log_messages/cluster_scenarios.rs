@@ -9,7 +9,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use super::member_scenarios::put;
 use testkit::certificates::TestCa;
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, PUT, RANGE, configure, flags, named_spec};
-use testkit::member::MemberSpec;
+use testkit::member::{MemberSpec, Signal};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
@@ -68,15 +68,15 @@ pub async fn leader_failures(dir: &Path) {
     let compared = || (0..3).any(|index| cluster.log(index).contains("finished compaction hash check"));
     until(async || ensure(compared(), "not compared"), || cluster.log(0)).await;
     let leader = cluster.leader().await;
-    let signal = |name| cluster.members[leader].as_ref().expect("the member is running").signal(name);
+    let signal = |signal| cluster.members[leader].as_ref().expect("the member is running").signal(signal);
     let is_heartbeat_late = || cluster.log(leader).contains("failed to send out heartbeat");
     let started = Instant::now();
     while !is_heartbeat_late() {
         assert!(started.elapsed() < WAIT_TIMEOUT, "never late:\n{}", cluster.log(leader));
-        signal("-STOP");
+        signal(Signal::STOP);
         // Longer than two heartbeat intervals, and shorter than the election timeout.
         tokio::time::sleep(Duration::from_millis(400)).await;
-        signal("-CONT");
+        signal(Signal::CONT);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let leader = cluster.leader().await;

@@ -9,7 +9,7 @@ use http2::client::Client;
 use prost::Message;
 
 use crate::certificates::TestCa;
-use crate::member::{Member, MemberSpec};
+use crate::member::{Member, MemberSpec, Signal};
 use crate::requests::{call, connect, connect_over};
 use crate::wait::{ensure, until};
 
@@ -166,11 +166,11 @@ impl Cluster {
 
     /// Sends SIGSTOP, which leaves the member's connections open.
     pub fn freeze(&self, index: usize) {
-        self.members[index].as_ref().expect("the member is running").signal("-STOP");
+        self.members[index].as_ref().expect("the member is running").signal(Signal::STOP);
     }
 
     pub fn thaw(&self, index: usize) {
-        self.members[index].as_ref().expect("the member is running").signal("-CONT");
+        self.members[index].as_ref().expect("the member is running").signal(Signal::CONT);
     }
 
     pub fn restart(&mut self, index: usize) {

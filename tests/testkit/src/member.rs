@@ -1,9 +1,15 @@
-//! Runs a member as a child process, on free ports and in its own directory, and sends it HTTP and gRPC requests.
+//! Runs a member as a child process, on free loopback ports or on a host of the simulated network.
 
+use std::ffi::OsString;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
+
+use crate::network::{address, namespace};
 use crate::ports::free_port;
 use crate::requests::is_healthy;
 
@@ -35,20 +41,32 @@ pub struct MemberSpec {
     pub log: PathBuf,
     /// A shell command that runs before the binary is executed, such as `ulimit`.
     pub shell: Option<String>,
+    /// The default is [`etcd_binary`].
+    pub binary: Option<PathBuf>,
+    /// The host of a [`crate::network::Network`] on which the member runs. That needs `arguments`.
+    pub host: Option<u8>,
+    pub fsync_delay: Duration,
 }
 
 impl MemberSpec {
     pub fn new(dir: &Path) -> MemberSpec {
+        MemberSpec::on_ports(dir, free_port(), free_port())
+    }
+
+    pub fn on_ports(dir: &Path, client_port: u16, peer_port: u16) -> MemberSpec {
         MemberSpec {
             data: dir.join("data"),
-            client_port: free_port(),
-            peer_port: free_port(),
+            client_port,
+            peer_port,
             client_scheme: "http",
             extra: Vec::new(),
             environment: Vec::new(),
             arguments: None,
             log: dir.join("data.log"),
             shell: None,
+            binary: None,
+            host: None,
+            fsync_delay: Duration::ZERO,
         }
     }
 
@@ -82,24 +100,25 @@ impl MemberSpec {
             .append(true)
             .open(&self.log)
             .expect("the log file opens");
-        let mut command = match &self.shell {
-            Some(shell) => {
-                let mut command = Command::new("sh");
-                command.arg("-c").arg(format!("{shell}; exec \"$0\" \"$@\"")).arg(etcd_binary());
-                command
-            }
-            None => Command::new(etcd_binary()),
-        };
-        let child = command
+        let mut words: Vec<OsString> = Vec::new();
+        if let Some(host) = self.host {
+            words.extend(["ip", "netns", "exec", &namespace(host)].map(OsString::from));
+        }
+        if let Some(shell) = &self.shell {
+            words.extend(["sh", "-c", &format!("{shell}; exec \"$0\" \"$@\"")].map(OsString::from));
+        }
+        words.push(self.binary.clone().unwrap_or_else(etcd_binary).into());
+        let mut command = Command::new(&words[0]);
+        command
+            .args(&words[1..])
             .args(self.arguments())
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(file)
-            .spawn()
-            .expect("etcd starts");
+            .stderr(file);
         Member {
-            child,
-            endpoint: format!("127.0.0.1:{}", self.client_port),
+            child: crate::slow_fsync::spawn(&mut command, self.fsync_delay).expect("etcd starts"),
+            endpoint: format!("{}:{}", self.host.map_or(Ipv4Addr::LOCALHOST, address), self.client_port),
             log: self.log.clone(),
         }
     }
@@ -109,7 +128,7 @@ impl MemberSpec {
         let mut member = self.spawn();
         let started = Instant::now();
         while !is_healthy(&member.endpoint) {
-            if let Some(status) = member.child.try_wait().expect("the child's status is readable") {
+            if let Some(status) = member.exit_status() {
                 panic!("etcd exited with {status} before it became healthy:\n{}", member.log_text());
             }
             assert!(
@@ -128,9 +147,8 @@ impl Member {
         self.child.id()
     }
 
-    pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([name, &self.pid().to_string()]).status();
-        assert!(sent.expect("kill runs").success());
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
     /// Waits until the threads that write the log are idle: a response can overtake the line logged before it.
@@ -163,25 +181,25 @@ impl Member {
     }
 
     /// Sends SIGTERM, and waits for the exit.
-    pub fn terminate(mut self) -> std::process::ExitStatus {
-        Command::new("kill")
-            .arg("-TERM")
-            .arg(self.pid().to_string())
-            .status()
-            .expect("kill runs");
+    pub fn terminate(mut self) -> ExitStatus {
+        self.signal(Signal::TERM);
         self.child.wait().expect("the child exits")
     }
 
-    /// Whether the process is still running.
+    /// Returns `None` while the process is running.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("the child's status is readable")
+    }
+
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("the child's status is readable").is_none()
+        self.exit_status().is_none()
     }
 
     /// Waits for the process to exit without being signalled. Panics after `timeout`.
-    pub fn wait_for_exit(&mut self, timeout: Duration) -> std::process::ExitStatus {
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("the child's status is readable") {
+            if let Some(status) = self.exit_status() {
                 return status;
             }
             assert!(started.elapsed() < timeout, "etcd is still running:\n{}", self.log_text());
