@@ -10,7 +10,7 @@ use crate::checkers::responses;
 
 impl Cluster {
     pub(super) fn deliver_request(&mut self, host: usize, id: u64, request: Request) {
-        self.trace.line(self.now, host, "is asked: call {}", [id, 0, 0, 0]);
+        self.trace.line(self.now, host, "receives a request: call {}", [id, 0, 0, 0]);
         if self.hosts[host].incarnation.is_none() {
             let delay = self.rng.between(100, 3_000);
             return self.schedule(delay, Event::Reply(id, Reply::NotDone));
@@ -69,7 +69,7 @@ impl Cluster {
         self.trace.line(
             self.now,
             NO_HOST,
-            "answer: call {} of client {}, served: {y}, revision {}",
+            "response: call {} of client {}, served: {y}, revision {}",
             [id, client as u64, u64::from(served), revision as u64],
         );
         match client.checked_sub(self.options.clients as usize) {
@@ -88,7 +88,7 @@ impl Cluster {
     pub(super) fn time_out_call(&mut self, id: u64) {
         if let Some(client) = self.clients.on_timeout(id) {
             self.trace
-                .line(self.now, NO_HOST, "no answer: call {} of client {}", [id, client as u64, 0, 0]);
+                .line(self.now, NO_HOST, "no response: call {} of client {}", [id, client as u64, 0, 0]);
             self.schedule_next_call(client);
         }
     }

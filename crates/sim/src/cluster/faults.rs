@@ -120,7 +120,7 @@ impl Cluster {
             self.trace.mark(
                 self.now,
                 host,
-                "is cut off from some: is it on the side of the few: {y}",
+                "is partitioned: in the minority: {y}",
                 [u64::from(group.contains(&host)), 0, 0, 0],
             );
         }
@@ -138,7 +138,7 @@ impl Cluster {
             let (from, to) = if is_inbound { (other, host) } else { (host, other) };
             self.network.cut(from, to);
             self.trace
-                .mark(self.now, from, "is not heard any more by another: by m{}", [to as u64, 0, 0, 0]);
+                .mark(self.now, from, "loses its one-way link: to m{}", [to as u64, 0, 0, 0]);
         }
         self.schedule_heal();
     }
@@ -199,7 +199,7 @@ impl Cluster {
         self.trace.mark(
             self.now,
             host,
-            "is to end in the middle of a call to its disk: one of the next {}, killed: {y}",
+            "will crash during a disk call: one of the next {}, killed: {y}",
             [within, u64::from(fault == Fault::Kill), 0, 0],
         );
     }
@@ -211,7 +211,7 @@ impl Cluster {
         let template = if stops_clock {
             "sleeps, and its clock: for {s} s"
         } else {
-            "stands still: for {s} s"
+            "is paused: for {s} s"
         };
         self.trace.mark(self.now, host, template, [duration, 0, 0, 0]);
         self.hosts[host].pause(self.now, duration, stops_clock);
@@ -233,7 +233,7 @@ impl Cluster {
 
     fn slow_wal(&mut self, host: usize) {
         let duration = self.rng.between(SECOND, 4 * SECOND);
-        self.trace.mark(self.now, host, "has a slow log: for {s} s", [duration, 0, 0, 0]);
+        self.trace.mark(self.now, host, "has a slow WAL: for {s} s", [duration, 0, 0, 0]);
         self.hosts[host].slow_wal_until = self.now + duration;
     }
 
@@ -248,7 +248,7 @@ impl Cluster {
         let Some(member) = self.hosts[host].incarnation.as_ref().map(|incarnation| incarnation.member) else {
             return;
         };
-        self.trace.mark(self.now, host, "is to take over as leader", [0; 4]);
+        self.trace.mark(self.now, host, "is the target of a leadership transfer", [0; 4]);
         for other in 0..self.hosts.len() {
             self.with_member(other, None, |incarnation, out| match incarnation.leads() {
                 true => incarnation.step(Input::TransferLeader(member), out),

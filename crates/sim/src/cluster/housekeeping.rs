@@ -98,8 +98,12 @@ impl Cluster {
             user: root(),
             role: root(),
         };
-        self.trace
-            .mark(self.now, NO_HOST, "authentication is to be switched on", [auth.revision(), 0, 0, 0]);
+        self.trace.mark(
+            self.now,
+            NO_HOST,
+            "enabling authentication is requested",
+            [auth.revision(), 0, 0, 0],
+        );
         self.propose(vec![
             (Body::AuthUserAdd, user.encode_to_vec()),
             (Body::AuthRoleAdd, pb::AuthRoleAddRequest { name: root() }.encode_to_vec()),
@@ -165,7 +169,7 @@ impl Cluster {
         self.trace.mark(
             self.now,
             NO_HOST,
-            "a downgrade is to begin or to end: begins {}",
+            "a downgrade request is sent: enable {}",
             [u64::from(target.is_some()), 0, 0, 0],
         );
         self.propose(vec![(Body::DowngradeInfoSet, member::duties::set_downgrade(target))]);
@@ -208,8 +212,12 @@ impl Cluster {
             member_id: alarm.member_id,
             alarm: alarm.alarm,
         };
-        self.trace
-            .mark(self.now, NO_HOST, "alarms are to go: {}", [alarms.len() as u64, 0, 0, 0]);
+        self.trace.mark(
+            self.now,
+            NO_HOST,
+            "disarming alarms is requested: {}",
+            [alarms.len() as u64, 0, 0, 0],
+        );
         self.propose(alarms.iter().map(|alarm| (Body::Alarm, disarm(alarm).encode_to_vec())).collect());
     }
 }

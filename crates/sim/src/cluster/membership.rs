@@ -150,7 +150,7 @@ impl Cluster {
             Change::Remove(_) => "is asked to remove a member: {x}",
             Change::Add(..) => "is asked to add a member: {x}",
             Change::Promote(_) => "is asked to promote a learner: {x}",
-            Change::Move(..) => "is asked to note a new peer URL: of member {x}",
+            Change::Move(..) => "is asked to update a peer URL: of member {x}",
         };
         self.trace.mark(self.now, via, template, [request.member_id(), 0, 0, 0]);
         self.with_member(via, None, |incarnation, out| incarnation.change_members(&request, out));
@@ -206,7 +206,7 @@ impl Cluster {
 
     /// Wipes the host, so that another member can use it.
     pub(super) fn free_host(&mut self, host: usize, member: MemberId) {
-        self.trace.mark(self.now, host, "is gone: it was member {x}", [member.0, 0, 0, 0]);
+        self.trace.mark(self.now, host, "is removed: member {x}", [member.0, 0, 0, 0]);
         self.member_hosts.remove(&member.0);
         self.hosts[host].clear(host);
         self.removed += 1;

@@ -19,7 +19,7 @@ impl Cluster {
             self.trace.line(
                 self.now,
                 host,
-                "is to apply: entry {} of term {}, sum {x}",
+                "applies: entry {} of term {}, checksum {x}",
                 [entry.0, entry.1, u64::from(entry.2), 0],
             );
             self.invariants.committed(host, entry).unwrap_or_else(|what| self.fail(what));

@@ -56,7 +56,7 @@ impl Cluster {
         for (member, host) in members.into_iter().filter(|(_, host)| *host != survivor) {
             self.free_host(host, member);
         }
-        self.trace.mark(self.now, survivor, "is forced to be a cluster of its own", [0; 4]);
+        self.trace.mark(self.now, survivor, "restarts with --force-new-cluster", [0; 4]);
         self.hosts[survivor].config.force_new_cluster = true;
         self.hosts[survivor].config.others_given_up = true;
         self.invariants.forget_leaders();
@@ -113,7 +113,7 @@ impl Cluster {
         }
         for (host, disk) in copies.disks {
             self.trace
-                .mark(self.now, host, "gets an older copy of its disk: of term {}", [copies.term, 0, 0, 0]);
+                .mark(self.now, host, "has its disk rolled back: to term {}", [copies.term, 0, 0, 0]);
             self.hosts[host].roll_back_disk(disk, &mut self.rng);
             self.schedule_restart(host);
         }

@@ -27,18 +27,18 @@ impl Request {
     /// The trace line for sending this request.
     pub fn trace_template(&self) -> &'static str {
         match self {
-            Request::Propose { body: Body::Put, .. } => "will be asked to put: call {} of client {}",
+            Request::Propose { body: Body::Put, .. } => "is sent a Put: call {} of client {}",
             Request::Propose {
                 body: Body::DeleteRange, ..
-            } => "will be asked to delete: call {} of client {}",
-            Request::Propose { body: Body::Txn, .. } => "will be asked for a transaction: call {} of client {}",
+            } => "is sent a DeleteRange: call {} of client {}",
+            Request::Propose { body: Body::Txn, .. } => "is sent a Txn: call {} of client {}",
             Request::Propose {
                 body: Body::Compaction, ..
-            } => "will be asked to compact: call {} of client {}",
-            Request::Propose { .. } => "will be asked for a lease or its end: call {} of client {}",
-            Request::Read { linearizable: true, .. } => "will be asked to read: call {} of client {}",
-            Request::Read { .. } => "will be asked to read what it has: call {} of client {}",
-            Request::Lease(..) => "will be asked to renew a lease, or for its TTL: call {} of client {}",
+            } => "is sent a Compact: call {} of client {}",
+            Request::Propose { .. } => "is sent a lease grant or revocation: call {} of client {}",
+            Request::Read { linearizable: true, .. } => "is sent a linearizable read: call {} of client {}",
+            Request::Read { .. } => "is sent a serializable read: call {} of client {}",
+            Request::Lease(..) => "is sent a lease renewal or TTL request: call {} of client {}",
         }
     }
 }

@@ -248,7 +248,7 @@ impl Cluster {
             Event::Fault => self.inject_fault(),
             Event::Restart(host, incarnation) => self.restart(host, incarnation),
             Event::Heal => {
-                self.trace.mark(self.now, NO_HOST, "links and disks are mended", [0; 4]);
+                self.trace.mark(self.now, NO_HOST, "links and disks are healed", [0; 4]);
                 self.network.heal();
                 self.impostor = None;
                 self.hosts.iter_mut().for_each(Host::free_disk);
@@ -293,7 +293,7 @@ impl Cluster {
         self.trace.mark(
             self.now,
             host,
-            "starts: life {}, and comes up: {y}, as member {x}",
+            "starts: incarnation {}, success: {y}, member {x}",
             [self.hosts[host].incarnations, u64::from(started.is_ok()), member, 0],
         );
         match started {
@@ -458,7 +458,7 @@ impl Cluster {
                 self.trace.mark(
                     self.now,
                     host,
-                    "ends on an error of its disk: after call {}",
+                    "exits on a disk error: after call {}",
                     [self.hosts[host].disk.calls(), 0, 0, 0],
                 );
                 self.reach("a member exited on a disk error");
@@ -483,7 +483,7 @@ impl Cluster {
         self.trace.mark(
             self.now,
             host,
-            "ends in the middle of a call to its disk: number {}",
+            "crashes during a disk call: number {}",
             [self.hosts[host].disk.calls(), 0, 0, 0],
         );
         self.hosts[host].finish_crash(&mut self.rng);

@@ -23,7 +23,7 @@ impl Cluster {
             self.trace.line(self.now, to, "lost: {m} of term {}, index {}, from m{f}", numbers);
             return;
         }
-        let template = "hears: {m} of term {}, index {}, from m{f}";
+        let template = "receives: {m} of term {}, index {}, from m{f}";
         match m.r#type.and_then(|kind| raftpb::MessageType::try_from(kind).ok()) {
             Some(raftpb::MessageType::MsgHeartbeat | raftpb::MessageType::MsgHeartbeatResp) => {
                 self.trace.hash_only(self.now, to, template, numbers)
