@@ -94,20 +94,20 @@ async fn a_lock_passes_to_the_next_live_waiter() {
 }
 
 #[tokio::test]
-async fn a_holder_that_cancels_another_lock_call_keeps_the_lock() {
+async fn a_lock_call_that_times_out_does_not_release_the_lock_of_its_retry() {
     let dir = tempfile::tempdir().expect("a directory");
     let (spec, failpoints) = crate::disk::with_failpoints(dir.path());
     let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
     grant_leases(&client, &[0x21]).await;
-    let _: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
-    // Each call expires before its transaction is committed.
+    // Each call expires before its transaction is committed. The first creates the key, and the others find it.
     gofail(&failpoints, "PUT", "/walBeforeSync", "sleep(40)");
     for _ in 0..20 {
         let (timeout, request) = (Some(Duration::from_millis(10)), Encoded::message(&lock_request(0x21)));
         let result = client.unary(LOCK, &Metadata::new(), timeout, request).await;
         assert!(result.is_err());
     }
+    let _: LockResponse = call(&client, LOCK, &lock_request(0x21)).await.expect("the lock is free");
     // These commit after the calls above, and after any deletion that those cause.
     grant_leases(&client, &[0x22, 0x23]).await;
     let range = pb::RangeRequest {

@@ -25,6 +25,8 @@ const DEFAULT_TTL: i64 = 60;
 pub(super) struct Session {
     pub client: InternalClient,
     pub lease: i64,
+    /// The client named the lease, so its other calls can share the session's key.
+    is_shared: bool,
 }
 
 /// A session's key in a queue.
@@ -37,8 +39,6 @@ pub(super) struct QueueEntry {
     pub header: Option<pb::ResponseHeader>,
     /// No older key existed in that transaction.
     pub is_first: bool,
-    /// The key as it was, if the session was already queued.
-    existing: Option<KeyValue>,
 }
 
 /// The range of all keys with the prefix `NAME/`.
@@ -95,11 +95,19 @@ impl Session {
             context.deadline = None;
         }
         if lease != 0 {
-            return Ok(Session { client, lease });
+            return Ok(Session {
+                client,
+                lease,
+                is_shared: true,
+            });
         }
         let request = pb::LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 };
         let granted: pb::LeaseGrantResponse = client.call(Method::LeaseGrant, &request).await?;
-        Ok(Session { client, lease: granted.id })
+        Ok(Session {
+            client,
+            lease: granted.id,
+            is_shared: false,
+        })
     }
 
     /// Updates the key's value, if the key still has this create revision.
@@ -152,16 +160,15 @@ impl Session {
             vec![Op::RequestRange(get), oldest()],
         );
         let response: pb::TxnResponse = self.client.call(Method::Txn, &request).await?;
-        let existing = first_kv_of_op(&response, 0).cloned();
-        if let Some(existing) = existing.as_ref().filter(|existing| existing.value != value) {
+        let existing = first_kv_of_op(&response, 0);
+        if let Some(existing) = existing.filter(|existing| existing.value != value) {
             self.proclaim(&key, existing.create_revision, value).await?;
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let create_revision = existing.as_ref().map_or(revision, |kv| kv.create_revision);
+        let create_revision = existing.map_or(revision, |kv| kv.create_revision);
         Ok(QueueEntry {
             key,
             create_revision,
-            existing,
             is_first: first_kv_of_op(&response, 1).is_none_or(|oldest| oldest.create_revision == create_revision),
             header: response.header,
         })
@@ -169,8 +176,8 @@ impl Session {
 
     /// Joins the queue and waits until no older key remains.
     ///
-    /// A separate task deletes the key if the client cancels while waiting, or before it gets the result. Otherwise the
-    /// key would block the queue until its lease expires.
+    /// A separate task deletes the key if the client cancels while waiting. Otherwise the key would block the queue
+    /// until its lease expires.
     pub async fn acquire(self, name: Bytes, value: Bytes) -> Result<QueueEntry, Status> {
         let (mut sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
@@ -178,8 +185,9 @@ impl Session {
                 Ok(entry) => entry,
                 Err(status) => return drop(sender.send(Err(status))),
             };
-            // A session that was already the holder stays so, even if this result is not delivered.
-            let was_holder = entry.is_first && entry.existing.is_some();
+            // As in etcd, a lock that needed no wait is kept even if this result is not delivered. An earlier call or a
+            // retry with the same lease may have told the client that it holds the lock.
+            let keeps_lock = entry.is_first && self.is_shared;
             let (key, create_revision) = (entry.key.clone(), entry.create_revision);
             let waited = tokio::select! {
                 // A holder's wait is already over, and must not count as cancelled.
@@ -194,7 +202,7 @@ impl Session {
                     return drop(sender.send(Err(status)));
                 }
             };
-            if !delivered && !was_holder {
+            if !delivered && !keeps_lock {
                 let _ = self.release(&key, create_revision).await;
             }
         });
