@@ -36,7 +36,7 @@ pub struct Host {
     drift: i64,
     /// The member handles no event before this time.
     paused_until: Micros,
-    /// Whether the monotonic clock is paused during the pause.
+    /// Whether the monotonic clock stops during the pause.
     clock_stopped: bool,
     pub slow_wal_until: Micros,
     pub slow_apply_until: Micros,
