@@ -120,6 +120,9 @@ stage_test() { cargo test --locked --no-fail-fast; }
 stage long-tests default test "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
 stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_; }
 
+stage faults-tests default idle "the fault injector's own tests" "tools" "" "$rust"
+stage_faults_tests() { filtered_tests --workspace --exclude={xtask,embedded,interop} --test=house --bin=faults; }
+
 stage faults default test "fault injection, also in the production profile" "binaries tools" "root mount netns tun" "ip"
 stage_faults() {
   # The full set is --faults all --rounds 100.
