@@ -250,3 +250,22 @@ fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-r").args([from, to]).status();
     assert!(copied.is_ok_and(|status| status.success()));
 }
+
+#[test]
+fn a_backup_or_audit_log_that_the_configuration_file_overrides_is_reported() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut spec = MemberSpec::new(dir.path());
+    let initial = format!("m0=http://127.0.0.1:{}", spec.peer_port);
+    let flags = testkit::cluster::flags(0, &spec, "http", &initial, "new");
+    testkit::cluster::configure(&mut spec, dir.path(), 0, &flags, testkit::cluster::ConfigStyle::File);
+    let path = |name| dir.path().join(name).display().to_string();
+    spec.arguments
+        .as_mut()
+        .expect("the file is named")
+        .push(format!("--audit-log={}", path("audit")));
+    spec.environment.push(("ETCD_BACKUP_TO".to_owned(), path("backup")));
+    let log = spec.start().log_text();
+    for flag in ["--audit-log", "--backup-to"] {
+        assert!(log.contains(&format!("{flag} has no effect beside --config-file")), "{log}");
+    }
+}

@@ -140,11 +140,11 @@ fn resolve(config: &mut Config, environment: &[(String, String)]) -> Result<(), 
         config.repeated.clone_from(&given);
         let checked = validate::check(config);
         contents.warn(&file);
-        for flag in ["audit-log", "backup-to"]
-            .into_iter()
-            .filter(|flag| given.contains(flag) && !config.is_set(flag))
-        {
-            log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
+        for (flag, name) in [("audit-log", "ETCD_AUDIT_LOG"), ("backup-to", "ETCD_BACKUP_TO")] {
+            let is_given = given.contains(flag) || variable(name).is_some_and(|value| !value.is_empty());
+            if is_given && !config.is_set(flag) {
+                log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
+            }
         }
         checked.inspect_err(|error| contents.log_locations(&file, &error.to_string()))?;
         log::info(

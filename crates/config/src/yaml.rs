@@ -53,6 +53,8 @@ enum Reason {
     /// A key that names an internal field of etcd's Go configuration, and the documented alternative.
     #[error("{} is an internal field of etcd's Go configuration and cannot be set here: use {}", quote(.0), .1)]
     Field(String, &'static str),
+    #[error("{0}: {1} would be {1} nanoseconds; add a unit, as in {1}h or {1}d")]
+    NoUnit(&'static str, i64),
     #[error(transparent)]
     Gates(#[from] GateError),
     /// An invalid URL, with the setting's name as etcd prints it.
@@ -326,9 +328,15 @@ impl Contents {
             {
                 *slot(config) = period;
             }
-            (Bind::Duration(slot) | Bind::Period(slot), _) => {
-                *slot(config) = GoDuration::from_nanos(number(&node, name, "time.Duration")?)
+            (Bind::Period(slot), _) => {
+                let nanos = number(&node, name, "time.Duration")?;
+                // Such a number means days, hours or seconds. As nanoseconds, it would expire the backup's history.
+                if (1..1_000_000_000).contains(&nanos) {
+                    return Err(Reason::NoUnit(name, nanos).at(name, node.line));
+                }
+                *slot(config) = GoDuration::from_nanos(nanos);
             }
+            (Bind::Duration(slot), _) => *slot(config) = GoDuration::from_nanos(number(&node, name, "time.Duration")?),
             (Bind::Uint(slot), _) => *slot(config) = number(&node, name, "uint")?,
             (Bind::Uint64(slot), _) => *slot(config) = number(&node, name, "uint64")?,
             (Bind::Uint32(slot), _) => *slot(config) = number(&node, name, "uint32")?,

@@ -200,7 +200,7 @@ fn config_file_and_command_line_set_the_same_values() {
             Bind::Int(_) | Bind::Int64(_) | Bind::Uint(_) | Bind::Uint32(_) | Bind::Uint64(_) => {
                 ("7".to_owned(), "7".to_owned())
             }
-            Bind::Duration(_) | Bind::Period(_) => ("7ns".to_owned(), "7".to_owned()),
+            Bind::Duration(_) | Bind::Period(_) => ("7s".to_owned(), "7000000000".to_owned()),
             Bind::Text(_) => quoted("some text"),
             Bind::Choice(choices, _) => quoted(choices[choices.len() - 1]),
             Bind::Choices(choices, _) => listed(choices[0]),

@@ -34,6 +34,15 @@ fn reads_settings() {
 }
 
 #[test]
+fn a_backup_period_without_a_unit_is_refused() {
+    assert_eq!(
+        error("backup-keep: 14"),
+        "backup-keep: 14 would be 14 nanoseconds; add a unit, as in 14h or 14d"
+    );
+    assert_eq!(parse(b"backup-keep: 14d").unwrap().backup_keep.to_string(), "336h0m0s");
+}
+
+#[test]
 fn an_empty_file_means_defaults() {
     let config = parse(b"").unwrap();
     assert_eq!((config.name.as_str(), config.initial_cluster_state.as_str()), ("default", "new"));
