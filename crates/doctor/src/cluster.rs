@@ -156,10 +156,15 @@ impl<'e> Member<'e> {
             .or_else(|| self.scrapes().last()?.label("etcd_server_version", "server_version"))
     }
 
-    /// Quorate's own version and commit. etcd and Quorate 0.1.0 report none.
+    /// Quorate's own version and commit, or `None` for etcd and for a member without metrics.
     pub fn quorate_version(&self) -> Option<String> {
-        let label = |name| self.scrapes().last()?.label("quorate_build_info", name);
-        Some(format!("{}+{}", label("version")?, label("commit")?))
+        let scrape = self.scrapes().last()?;
+        let label = |name| scrape.label("quorate_build_info", name);
+        match (label("version"), label("commit")) {
+            (Some(version), Some(commit)) => Some(format!("{version}+{commit}")),
+            // Only that release lacks the metric.
+            _ => self.is_quorate().then(|| "0.1.0".to_owned()),
+        }
     }
 
     /// In seconds.

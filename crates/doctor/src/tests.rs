@@ -345,6 +345,11 @@ fn quorate_builds_are_compared_only_where_the_metrics_name_them() {
 
     let mut equal = cluster(["aa"; 3]);
     assert_eq!(diagnose(&equal).members[0].quorate_version.as_deref(), Some("0.2.0+aa"));
+    for scrape in &mut equal.probes[2].scrapes {
+        scrape.series.retain(|series, _| !series.starts_with("quorate_build_info"));
+    }
+    assert_eq!(diagnose(&equal).members[2].quorate_version.as_deref(), Some("0.1.0"));
+    assert!(is_reported(&equal));
     equal.probes[2].scrapes.clear();
     assert!(!is_reported(&equal));
 }
