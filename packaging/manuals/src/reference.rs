@@ -29,12 +29,13 @@ fn cell(text: &str) -> String {
 
 fn flag_table<'a>(page: &mut String, title: &str, flags: impl Iterator<Item = [&'a str; 3]>) {
     let _ = writeln!(page, "\n## {title}");
-    flag_rows(page, flags);
+    flag_rows(page, flags.map(|flag| (None, flag)));
 }
 
-fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = [&'a str; 3]>) {
+fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = (Option<char>, [&'a str; 3])>) {
     let _ = writeln!(page, "\n| Flag | Default | Description |\n| --- | --- | --- |");
-    for [name, default, help] in flags {
+    for (letter, [name, default, help]) in flags {
+        let short = letter.map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
         let default = if default.is_empty() {
             String::new()
         } else {
@@ -45,7 +46,7 @@ fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = [&'a str; 3]>) {
         } else {
             help
         };
-        let _ = writeln!(page, "| `--{name}` | {default} | {} |", cell(help));
+        let _ = writeln!(page, "| {short}`--{name}` | {default} | {} |", cell(help));
     }
 }
 
@@ -97,7 +98,7 @@ fn describe<R>(page: &mut String, parents: &str, command: &Command<R>) {
     }
     let flags: Vec<&Flag> = command.persistent.iter().chain(command.flags).collect();
     if !flags.is_empty() {
-        flag_rows(page, flags.iter().map(|flag| [flag.name, flag.default, flag.help]));
+        flag_rows(page, flags.iter().map(|flag| (flag.letter, [flag.name, flag.default, flag.help])));
     }
     for subcommand in command.commands {
         describe(page, &format!("{path} "), subcommand);
