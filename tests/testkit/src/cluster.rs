@@ -257,5 +257,11 @@ fn yaml(flags: &[(&str, String)]) -> String {
         let indent = if is_tls { "  " } else { "" };
         section.push_str(&format!("{indent}{key}: {value}\n"));
     }
-    format!("{top}client-transport-security:\n{client}peer-transport-security:\n{peer}")
+    for (name, section) in [("client", client), ("peer", peer)] {
+        // etcd rejects an empty section for peers.
+        if !section.is_empty() {
+            top.push_str(&format!("{name}-transport-security:\n{section}"));
+        }
+    }
+    top
 }
