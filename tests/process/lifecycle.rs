@@ -203,14 +203,15 @@ async fn the_health_check_waits_for_a_stalled_wal() {
     spec.environment = vec![("GOFAIL_HTTP".into(), failpoints.clone())];
     let member = spec.start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    let syncs = || {
+    // Not syncs: the failpoint can also stall a write of the commit index, which needs none.
+    let writes = || {
         let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
         let count = metrics
             .lines()
-            .find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
+            .find_map(|line| line.strip_prefix("etcd_disk_wal_write_duration_seconds_count "));
         count.and_then(|count| count.trim().parse::<u64>().ok()).expect("a count")
     };
-    let before = syncs();
+    let before = writes();
     gofail(&failpoints, "PUT", "/raftBeforeSave", "1*sleep(1000)");
     let held =
         tokio::spawn(async move { call::<pb::PutResponse>(&client, PUT, &put("held".to_owned(), Vec::new())).await });
@@ -222,7 +223,7 @@ async fn the_health_check_waits_for_a_stalled_wal() {
     let serializable = http(&member.endpoint, "GET /health?serializable=true HTTP/1.1").expect("a response");
     assert!(serializable.contains("\"health\":\"true\""), "{serializable}");
     assert!(http(&member.endpoint, "GET /health HTTP/1.1").is_some_and(|response| response.contains("true")));
-    assert!(syncs() > before, "healthy before the WAL was synced");
+    assert!(writes() > before, "healthy before the stalled write had finished");
     held.await.expect("the task does not panic").expect("a put");
 }
 
