@@ -256,8 +256,8 @@ fn a_backup_or_audit_log_that_the_configuration_file_overrides_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut spec = MemberSpec::new(dir.path());
     let initial = format!("m0=http://127.0.0.1:{}", spec.peer_port);
-    let flags = testkit::cluster::flags(0, &spec, "http", &initial, "new");
-    testkit::cluster::configure(&mut spec, dir.path(), 0, &flags, testkit::cluster::ConfigStyle::File);
+    let flags = flags(0, &spec, "http", &initial, "new");
+    configure(&mut spec, dir.path(), 0, &flags, ConfigStyle::File);
     let path = |name| dir.path().join(name).display().to_string();
     spec.arguments
         .as_mut()

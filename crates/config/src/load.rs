@@ -140,8 +140,9 @@ fn resolve(config: &mut Config, environment: &[(String, String)]) -> Result<(), 
         config.repeated.clone_from(&given);
         let checked = validate::check(config);
         contents.warn(&file);
-        for (flag, name) in [("audit-log", "ETCD_AUDIT_LOG"), ("backup-to", "ETCD_BACKUP_TO")] {
-            let is_given = given.contains(flag) || variable(name).is_some_and(|value| !value.is_empty());
+        for flag in ["audit-log", "backup-to"] {
+            let value = flags::find(flag).and_then(|flag| variable(&flag.variable()));
+            let is_given = given.contains(flag) || value.is_some_and(|value| !value.is_empty());
             if is_given && !config.is_set(flag) {
                 log::warn(&format!("--{flag} has no effect beside --config-file; set it in that file"), &[]);
             }
