@@ -45,6 +45,11 @@ func newCluster(bin, dir string) *cluster {
 			advertised, listening := m.ProxyPeerURL()
 			m.Wrapper = []string{production, advertised, listening}
 		}
+	}
+	if network != nil {
+		network.Place(c.Cluster)
+	}
+	for _, m := range c.Members {
 		c.endpoints = append(c.endpoints, m.ClientURL)
 	}
 	files := rest.TLSClientConfig{CAFile: c.file("ca.pem"), CertFile: c.file("cert.pem"), KeyFile: c.file("key.pem")}

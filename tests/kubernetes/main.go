@@ -26,6 +26,10 @@ func main() {
 		failover(os.Args[2])
 		return
 	}
+	if faults := os.Getenv("GRAY"); faults != "" {
+		gray(os.Args[2], faults)
+		return
+	}
 	if os.Getenv("QUOTA") != "" {
 		quota(os.Args[2])
 		return

@@ -58,6 +58,8 @@ pub const GATES: &[Gate] = &[
     gate("LeaseCheckpointPersist", Stage::Alpha),
     gate("PriorityRequest", Stage::Alpha),
     gate("SetMemberLocalAddr", Stage::Alpha),
+    // Not in etcd.
+    gate("StepAside", Stage::Beta),
     // No effect: defragmentation runs online, so there is no need to stop serving.
     gate("StopGRPCServiceOnDefrag", Stage::Alpha),
     gate("TxnModeWriteWithSharedBuffer", Stage::Beta),

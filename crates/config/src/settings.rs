@@ -236,6 +236,12 @@ pub struct Config {
     pub backup_recipients: Vec<String>,
     /// The URL of the continuous backup; empty disables it.
     pub backup_to: String,
+    /// From 0 to 100. Leadership moves to a fit voter with a higher one.
+    pub leader_priority: u64,
+    /// This member is meant to stay a learner.
+    pub standby: bool,
+    /// The member's failure domain; empty if it is not known.
+    pub zone: String,
     // features
     /// Defragment at startup if that would reclaim at least this many MiB; 0 disables it.
     pub bootstrap_defrag_threshold_megabytes: u64,

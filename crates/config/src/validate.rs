@@ -13,6 +13,8 @@ const MAX_ELECTION_MS: u64 = 50_000;
 const DEFAULT_NAME: &str = "default";
 /// The sampling rate is per million.
 const MAX_SAMPLING_RATE: i64 = 1_000_000;
+const MAX_LEADER_PRIORITY: u64 = 100;
+const MAX_ZONE_BYTES: usize = 253;
 
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +59,7 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     check_gates(config)?;
     check_backup(config)?;
     check_audit(config)?;
+    check_placement(config)?;
     if config.compact_hash_check_time <= GoDuration::default() {
         return invalid(format!(
             "--compact-hash-check-time must be >0 (set to {})",
@@ -71,6 +74,22 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
         );
     }
     check_tls_versions(&config.tls_min_version, &config.tls_max_version, &config.cipher_suites)
+}
+
+fn check_placement(config: &Config) -> Result<(), Invalid> {
+    let (priority, zone) = (config.leader_priority, &config.zone);
+    if priority > MAX_LEADER_PRIORITY {
+        return invalid(format!(
+            "--leader-priority must be from 0 to {MAX_LEADER_PRIORITY} (set to {priority})"
+        ));
+    }
+    if zone.len() > MAX_ZONE_BYTES || zone.chars().any(char::is_control) {
+        let zone = quote(zone);
+        return invalid(format!(
+            "--zone must have at most {MAX_ZONE_BYTES} bytes and no control character (set to {zone})"
+        ));
+    }
+    Ok(())
 }
 
 /// The logger that `--log-level`, `--log-format` and `--log-outputs` describe.

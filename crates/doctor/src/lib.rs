@@ -78,14 +78,18 @@ pub fn diagnose(evidence: &Evidence) -> Diagnosis {
             .iter()
             .any(|finding| finding.id == "hung-disk" && finding.member == member.name)
     };
-    let working = cluster.voters().filter(|member| member.is_up() && !is_hung(member)).count();
+    let working_voters = || cluster.voters().filter(|member| member.is_up() && !is_hung(member));
+    let (working, zones) = (working_voters().count(), rules::zone_summary(working_voters(), cluster.quorum()));
     let failures_tolerated = working.checked_sub(cluster.quorum()).filter(|_| cluster.has_leader());
     let voters = format!("{working} of {} working", render::count(cluster.voters().count() as u64, "voter"));
     let summary = match failures_tolerated {
         _ if cluster.members.is_empty() => "No endpoint responded, so the state of the cluster is unknown.".to_owned(),
         None => format!("The cluster has no quorum ({voters}), and cannot commit writes."),
         Some(0) => format!("The cluster survives no further failure ({voters})."),
-        Some(spare) => format!("The cluster survives {} ({voters}).", render::count(spare as u64, "more failure")),
+        Some(spare) => format!(
+            "The cluster survives {} ({voters}).{zones}",
+            render::count(spare as u64, "more failure")
+        ),
     };
     let lowest = if failures_tolerated.is_none() {
         Severity::Critical

@@ -13,6 +13,8 @@ const CORRUPT: i32 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
+    /// Not in etcd.
+    Fitness,
     LinearizableRead,
     NonLearner,
     SerializableRead,
@@ -22,6 +24,7 @@ impl Check {
     fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
+            Check::Fitness => "fitness",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
             Check::SerializableRead => "serializable_read",
@@ -35,6 +38,7 @@ impl Check {
             }
             Check::NonLearner if http.member.is_learner() => Err("not supported for learner".to_owned()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
+            Check::Fitness => http.member.unfitness().map_or(Ok(()), Err),
             Check::LinearizableRead => http.member.read(false).await,
             Check::SerializableRead => http.member.read(true).await,
         }
@@ -47,6 +51,7 @@ fn checks(endpoint: &str) -> Option<&'static [Check]> {
         "livez" => Some(&[Check::SerializableRead]),
         "readyz" => Some(&[
             Check::DataCorruption,
+            Check::Fitness,
             Check::LinearizableRead,
             Check::NonLearner,
             Check::SerializableRead,
@@ -153,6 +158,8 @@ pub(super) async fn check(http: &Http, path: &str, request: &Request<()>) -> Opt
         let result = check.run(http).await;
         record_result(http, endpoint, check, result.is_ok());
         match result {
+            // A healthy member's output stays that of etcd.
+            Ok(()) if check == Check::Fitness && single.is_none() => {}
             Ok(()) => lines.push_str(&format!("[+]{} ok\n", check.name())),
             Err(error) => {
                 healthy = false;

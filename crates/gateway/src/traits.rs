@@ -125,6 +125,10 @@ pub trait StatusSource: Send + Sync + 'static {
     fn versions(&self) -> Versions;
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
+    /// Why the member is unfit to serve clients; `None` if it is fit.
+    fn unfitness(&self) -> Option<String> {
+        None
+    }
     fn auth_enabled(&self) -> bool;
     fn alarms(&self) -> Vec<Alarm>;
     /// Reads one key, after a read index unless `serializable`. An authorization failure counts as healthy. The

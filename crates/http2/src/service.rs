@@ -82,6 +82,12 @@ pub trait Service: Send + Sync + 'static {
         responses: MessageSender,
     ) -> BoxFuture<Result<(), Status>>;
 
+    /// Called for each new connection. The server sends nothing until the outer future has completed, and begins a
+    /// graceful shutdown of the connection when the inner one does. Both are dropped when the connection closes.
+    fn connect(&self, _connection: &Connection) -> Option<BoxFuture<BoxFuture<()>>> {
+        None
+    }
+
     /// Called for each event of a routed call.
     fn observe(&self, _method: MethodId, _event: CallEvent) {}
 }
@@ -107,6 +113,7 @@ impl Context {
 #[derive(Clone, Default, Debug)]
 pub struct Metadata {
     fields: Vec<(Bytes, Bytes)>,
+    pub(crate) is_grpc_go: bool,
 }
 
 impl Metadata {
@@ -127,6 +134,11 @@ impl Metadata {
     /// The first value of a field, if it is valid UTF-8.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(|value| std::str::from_utf8(value).ok())
+    }
+
+    /// Whether `user-agent` names grpc-go.
+    pub fn is_grpc_go(&self) -> bool {
+        self.is_grpc_go
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {

@@ -25,8 +25,8 @@ impl Code {
 pub struct Status {
     pub code: Code,
     pub message: Cow<'static, str>,
-    /// The server is shutting down and has not processed the call. If no response has started, the client gets GOAWAY
-    /// and `REFUSED_STREAM` instead of this status, so that it retries on another connection.
+    /// The client should repeat the call on another connection, so it gets GOAWAY first. If no response has started,
+    /// `REFUSED_STREAM` replaces this status.
     pub unprocessed: bool,
 }
 

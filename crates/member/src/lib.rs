@@ -27,6 +27,7 @@ pub mod database;
 mod deprecated;
 pub mod driver;
 pub mod duties;
+pub mod fitness;
 pub mod handles;
 pub mod lessor;
 pub mod limits;

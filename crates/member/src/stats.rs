@@ -9,6 +9,8 @@ use std::time::Duration;
 use api::{LeaseId, RaftIndex, Term};
 use parking_lot::Mutex;
 
+use crate::fitness::Verdict;
+
 /// Indexes and term of this member.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -30,6 +32,9 @@ pub struct Progress {
     recorded_snapshot: AtomicU64,
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
+    fitness: Mutex<(Verdict, bool)>,
+    current_at: Mutex<Option<Duration>>,
+    scheduling_delay_us: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.
     pub(crate) lease_changes: Mutex<BTreeMap<i64, usize>>,
 }
@@ -125,6 +130,40 @@ impl Progress {
     /// Whether a request that requires a leader may proceed: there is one, or a failover is in progress.
     pub fn expects_leader(&self) -> bool {
         self.leader() != 0 || self.failing_over.load(Ordering::Acquire)
+    }
+
+    /// Whether this member is fit to serve clients.
+    pub fn verdict(&self) -> Verdict {
+        self.fitness.lock().0
+    }
+
+    /// Whether so many voters are known to have exited that no member has a quorum.
+    pub fn is_quorum_gone(&self) -> bool {
+        self.fitness.lock().1
+    }
+
+    pub(crate) fn set_fitness(&self, verdict: Verdict, is_quorum_gone: bool) {
+        *self.fitness.lock() = (verdict, is_quorum_gone);
+    }
+
+    /// This member has applied every write that any member acknowledged before this time. `None` if it has not caught
+    /// up since startup.
+    pub fn current_at(&self) -> Option<Duration> {
+        *self.current_at.lock()
+    }
+
+    pub(crate) fn set_current_at(&self, at: Duration) {
+        *self.current_at.lock() = Some(at);
+    }
+
+    /// The driver reports how late the kernel has woken a sleeping thread.
+    pub fn note_scheduling_delay(&self, delay: Duration) {
+        let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+        self.scheduling_delay_us.store(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn scheduling_delay(&self) -> Duration {
+        Duration::from_micros(self.scheduling_delay_us.load(Ordering::Relaxed))
     }
 
     pub(crate) fn set_failing_over(&self, failing_over: bool) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use client::http1::Pool;
 pub(crate) use client::http1::SendError as Unanswered;
+use http::response::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
@@ -95,6 +96,16 @@ impl HttpClient {
 
     /// Sends a request and reads the entire response.
     pub async fn send(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
+        self.exchange(url, request).await.map(|(head, body)| (head.status, body))
+    }
+
+    /// Closes the connection, so that the next request opens a new one.
+    pub fn disconnect(&mut self) {
+        self.pool = None;
+    }
+
+    /// As [`HttpClient::send`], with the response's headers.
+    pub async fn exchange(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(Parts, Bytes), Unanswered> {
         self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {
             let (connector, to, timeouts) = (self.shared.connector.clone(), url.clone(), self.timeouts);
@@ -105,6 +116,6 @@ impl HttpClient {
             (url.clone(), Pool::new(1, connect))
         });
         let (head, body) = pool.send(request).await?.into_parts();
-        Ok((head.status, read_all(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
+        Ok((head, read_all(body, MAX_RESPONSE_BYTES).await.map_err(Unanswered::Lost)?))
     }
 }

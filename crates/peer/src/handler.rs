@@ -16,6 +16,8 @@ use crate::codec::{
     CodecError, Frame, MessageDecoder, SNAPSHOT_MESSAGE_LIMIT, STREAM_LIMIT, decode_message, message_len,
 };
 use crate::hooks::{Level, Value};
+use crate::notes;
+use crate::path_check::PADDING_BYTES;
 use crate::probe;
 use crate::shared::{DeliveryError, INCARNATION_HEADER};
 use crate::snapshot::ImageReader;
@@ -31,10 +33,24 @@ impl Transport {
         match request.uri().path() {
             "/raft" => self.handle_pipeline(request, remote).await,
             "/raft/snapshot" => self.handle_snapshot(request, remote).await,
+            "/raft/probing" if request.method() == Method::POST => self.handle_path_check(request.into_body()).await,
             "/raft/probing" => text_response(StatusCode::OK, probe::response_body(SystemTime::now())),
             path if path.starts_with("/raft/stream/") => self.handle_stream(&request),
             _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
         }
+    }
+
+    /// Responds as to a probe, with as much padding as the request has.
+    async fn handle_path_check(&self, body: RequestBody) -> Response<Body> {
+        let padding = body.read_all(PADDING_BYTES).await.map_or(0, |body| body.len());
+        let response = text_response(StatusCode::OK, probe::response_body(SystemTime::now()) + &" ".repeat(padding));
+        self.with_election_timeout(response)
+    }
+
+    fn with_election_timeout(&self, mut response: Response<Body>) -> Response<Body> {
+        let election = notes::header_value(self.shared.config.timing.election);
+        response.headers_mut().insert(notes::HEADER, election);
+        response
     }
 
     async fn handle_pipeline(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
@@ -67,7 +83,9 @@ impl Transport {
                 return error_response(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
             }
         };
-        self.shared.metrics.received_bytes(MemberId(message.from()), length);
+        if !notes::is_note(&message) {
+            self.shared.metrics.received_bytes(MemberId(message.from()), length);
+        }
         // MsgHup is local to Raft, so on the network it is only an identity probe.
         let is_identity_probe = message.r#type() == MessageType::MsgHup;
         let Err(undelivered) = self.shared.deliver(message) else {
@@ -209,7 +227,11 @@ impl Transport {
             self.shared.warn_rate_limited("ignored streaming request; ID mismatch", &fields);
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch"));
         }
-        match self.attach(from, kind, request.extensions().get().cloned()) {
+        let accepts_notes = headers.contains_key(notes::HEADER);
+        match self.attach(from, kind, request.extensions().get().cloned(), accepts_notes) {
+            Some(stream) if accepts_notes => {
+                Ok(self.with_election_timeout(Response::new(Body::Stream(Box::new(stream)))))
+            }
             Some(stream) => Ok(Response::new(Body::Stream(Box::new(stream)))),
             // The peer was removed since the check above.
             None => Err((StatusCode::NOT_FOUND, "error sender not found")),

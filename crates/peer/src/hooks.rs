@@ -69,6 +69,12 @@ pub trait Host: Send + Sync + 'static {
     /// exited. Reported at most once per stream.
     fn report_gone(&self, _id: MemberId) {}
 
+    /// Takes a note from a peer's [`Transport::send_note`](crate::Transport::send_note).
+    fn note(&self, _from: MemberId, _note: Bytes) {}
+
+    /// A path check to this peer has passed ([`Transport::check_paths`](crate::Transport::check_paths)).
+    fn path_checked(&self, _peer: MemberId, _accepts_notes: bool) {}
+
     /// Returns a proposal that was certainly never sent, so the host can resend it without duplicating it. Raft
     /// retransmits other lost messages, but not proposals.
     fn unsent(&self, proposal: Message);

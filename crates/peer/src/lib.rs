@@ -14,6 +14,8 @@ mod deprecated;
 mod direct_write;
 mod handler;
 mod hooks;
+mod notes;
+mod path_check;
 mod peers;
 mod pipeline;
 mod probe;

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::direct_write::DirectWriter;
 use crate::hooks::{Level, Value};
 use crate::pipeline::Pipeline;
-use crate::probe;
 use crate::reader::Reader;
 use crate::shared::{Shared, Task};
 use crate::snapshot::SnapshotSender;
 use crate::status::Status;
 use crate::url::{PeerUrl, UrlPicker};
 use crate::writer::{EnqueueError, StreamBody, StreamKind, StreamWriter};
+use crate::{notes, path_check, probe};
 
 /// A member of the cluster.
 pub(crate) struct Peer {
@@ -26,6 +27,8 @@ pub(crate) struct Peer {
     msgapp: Arc<StreamWriter>,
     message: Arc<StreamWriter>,
     pipeline: Pipeline,
+    /// Each open stream from the peer holds a clone, if the peer accepts notes.
+    note_streams: Arc<()>,
     stop: watch::Sender<bool>,
     _tasks: [Task; 3],
 }
@@ -35,6 +38,7 @@ impl Peer {
         let urls = Arc::new(UrlPicker::new(urls));
         let status = Arc::new(Status::new(shared.clone(), id));
         let message = Arc::new(StreamWriter::new(StreamKind::Message));
+        let (note_streams, pipeline) = (Arc::new(()), Pipeline::start(shared, id, &urls, &status));
         let reader = |kind| {
             let reader = Reader {
                 shared: shared.clone(),
@@ -43,6 +47,8 @@ impl Peer {
                 urls: urls.clone(),
                 status: status.clone(),
                 inbound: message.clone(),
+                note_streams: Arc::downgrade(&note_streams),
+                replaced: pipeline.reset_signal(),
             };
             Task::spawn(shared, reader.run())
         };
@@ -51,7 +57,8 @@ impl Peer {
             _tasks: [reader(StreamKind::MsgApp), reader(StreamKind::Message), probe],
             shared: shared.clone(),
             id,
-            pipeline: Pipeline::start(shared, id, &urls, &status),
+            pipeline,
+            note_streams,
             urls,
             status,
             msgapp: Arc::new(StreamWriter::new(StreamKind::MsgApp)),
@@ -90,6 +97,24 @@ impl Peer {
         self.pipeline.try_enqueue(message).map_err(|message| (message, "pipeline"))
     }
 
+    /// Sends a note on these streams, or else through the pipeline. Returns whether it was queued.
+    pub fn send_note(&self, note: Bytes, streams: &[StreamKind]) -> bool {
+        let message = notes::wrap(self.shared.id(), self.id, note);
+        let mut is_queued = false;
+        for stream in streams.iter().map(|kind| self.stream_writer(*kind)) {
+            is_queued |= stream.try_enqueue(message.clone()).is_ok();
+            stream.flush(&self.shared, self.id);
+        }
+        let is_alive = Arc::strong_count(&self.note_streams) > 1;
+        is_queued || is_alive && !self.message.is_open() && self.pipeline.try_enqueue(message).is_ok()
+    }
+
+    pub fn check_path(&self) {
+        self.shared
+            .runtime
+            .spawn(path_check::run(self.shared.clone(), self.id, self.urls.clone()));
+    }
+
     /// Starts writing the messages that `send` queued on the streams.
     pub fn flush(&self) {
         self.msgapp.flush(&self.shared, self.id);
@@ -106,8 +131,9 @@ impl Peer {
         }
     }
 
-    pub fn attach(&self, kind: StreamKind, direct_writer: Option<DirectWriter>) -> StreamBody {
-        self.stream_writer(kind).attach(&self.shared, self.id, &self.status, direct_writer)
+    pub fn attach(&self, kind: StreamKind, direct_writer: Option<DirectWriter>, accepts_notes: bool) -> StreamBody {
+        self.stream_writer(kind)
+            .attach(&self.shared, self.id, &self.status, direct_writer, accepts_notes)
     }
 
     /// Whether the peer has a connection open for this outgoing stream.

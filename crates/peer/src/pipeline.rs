@@ -9,6 +9,7 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use tokio::sync::{
     Mutex,
     mpsc::{self, error::TrySendError},
+    watch,
 };
 
 use crate::body::Body;
@@ -26,6 +27,7 @@ const WORKERS: usize = 4;
 
 pub(crate) struct Pipeline {
     queue: mpsc::Sender<Message>,
+    reset: watch::Sender<()>,
     _workers: Vec<Task>,
 }
 
@@ -45,6 +47,7 @@ impl Pipeline {
     pub fn start(shared: &Arc<Shared>, peer: MemberId, urls: &Arc<UrlPicker>, status: &Arc<Status>) -> Pipeline {
         let (queue, queued) = mpsc::channel(PIPELINE_QUEUE);
         let queued = Arc::new(Mutex::new(queued));
+        let reset = watch::Sender::new(());
         let worker = |_| {
             let timing = &shared.config.timing;
             let timeouts = Timeouts {
@@ -60,12 +63,19 @@ impl Pipeline {
                 queued: queued.clone(),
                 http_client: HttpClient::new(shared.clone(), timeouts),
             };
-            Task::spawn(shared, worker.run())
+            Task::spawn(shared, worker.run(reset.subscribe()))
         };
         Pipeline {
             queue,
             _workers: (0..WORKERS).map(worker).collect(),
+            reset,
         }
+    }
+
+    /// A send on it closes the pipeline's connections, with the POSTs in flight. Whatever silenced a stream has
+    /// probably silenced them too.
+    pub fn reset_signal(&self) -> watch::Sender<()> {
+        self.reset.clone()
     }
 
     /// Returns the message if the queue is full.
@@ -87,13 +97,25 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self) {
+    async fn run(mut self, mut reset: watch::Receiver<()>) {
         loop {
             let next = self.queued.lock().await.recv().await;
             let Some(message) = next else {
                 return;
             };
-            self.post(message).await;
+            if reset.has_changed().unwrap_or(false) {
+                reset.mark_unchanged();
+                self.http_client.disconnect();
+            }
+            // The host waits for the result of a MsgSnap.
+            let may_abandon = message.r#type() != MessageType::MsgSnap;
+            tokio::select! {
+                () = self.post(message) => {}
+                Ok(()) = reset.changed(), if may_abandon => {
+                    self.http_client.disconnect();
+                    self.shared.host.report_unreachable(self.peer);
+                }
+            }
         }
     }
 

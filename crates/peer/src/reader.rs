@@ -1,18 +1,26 @@
 //! The receiving side of a stream: sends a GET to the peer, decodes the response body, and redials when it ends.
+//!
+//! A stream that has gone silent is replaced early. The old one is still read until it ends, so on a link that is only
+//! slow, the replacement loses no message.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::client::{self, Timeouts};
 use crate::codec::{CodecError, Frame, MessageDecoder, MsgAppDecoder, message_len};
 use crate::deadlines::Deadlines;
 use crate::hooks::{Io, Level, Refusal, StreamVerdict, Value};
+use crate::notes;
 use crate::response::StreamResponse;
 use crate::shared::{DeliveryError, Shared};
 use crate::status::Status;
@@ -26,6 +34,9 @@ const REASON_LIMIT: usize = 64 * 1024;
 /// The reader yields after this many messages, so that the task that drains the bounded receive queue can run.
 const MESSAGES_PER_YIELD: usize = 256;
 
+/// However short a peer's election timeout is, a busy host delays a stream for this long.
+const MIN_SILENCE_LIMIT: Duration = Duration::from_millis(250);
+
 type Response = StreamResponse<Deadlines<Box<dyn Io>>>;
 
 pub(crate) struct Reader {
@@ -36,6 +47,51 @@ pub(crate) struct Reader {
     pub status: Arc<Status>,
     /// The stream that the peer opens to this member.
     pub inbound: Arc<StreamWriter>,
+    /// Upgraded for as long as a stream is open, if the peer accepts notes.
+    pub note_streams: Weak<()>,
+    /// Signals that a silent stream was replaced.
+    pub replaced: watch::Sender<()>,
+}
+
+/// The state that the task of an open stream shares with its reader.
+#[derive(Default)]
+struct OpenStream {
+    /// When bytes last arrived. `None` before the first note, because only notes come at short intervals.
+    heard_at: Mutex<Option<Instant>>,
+    /// Becomes true when the stream has ended.
+    ended: watch::Sender<bool>,
+    is_replaced: Mutex<bool>,
+    /// `None` if the peer sends no notes.
+    silence_limit: Option<Duration>,
+}
+
+impl OpenStream {
+    fn has_ended(&self) -> bool {
+        *self.ended.borrow()
+    }
+
+    /// Completes when the stream has ended or gone silent.
+    async fn failed(&self) {
+        let silent = async {
+            let Some(limit) = self.silence_limit else {
+                return std::future::pending().await;
+            };
+            loop {
+                let (heard_at, now) = (*self.heard_at.lock(), Instant::now());
+                if heard_at.is_some_and(|at| now >= at + limit) {
+                    return;
+                }
+                sleep_until(heard_at.unwrap_or(now) + limit).await;
+                // After a pause of this process, the stream's task must see the waiting bytes first.
+                tokio::task::yield_now().await;
+            }
+        };
+        let mut ended = self.ended.subscribe();
+        tokio::select! {
+            _ = ended.wait_for(|ended| *ended) => {}
+            () = silent => {}
+        }
+    }
 }
 
 /// Why a stream could not be opened.
@@ -90,31 +146,56 @@ enum StreamEnd {
 impl Reader {
     /// Reads until the task is dropped.
     pub async fn run(self) {
-        let mut had_stream = false;
+        let (reader, mut tasks) = (Arc::new(self), JoinSet::new());
+        let (mut had_stream, mut current) = (false, None::<Arc<OpenStream>>);
         loop {
-            let next_dial = Instant::now() + self.shared.config.timing.redial;
-            let url = self.urls.pick();
-            let result = self.dial_and_read(&url).await;
+            while tasks.try_join_next().is_some() {}
+            let next_dial = Instant::now() + reader.shared.config.timing.redial;
+            let url = reader.urls.pick();
+            let result = reader.dial(&url).await;
             let is_refused = result.as_ref().is_err_and(DialError::is_connection_refused);
             had_stream = result.is_ok() || had_stream && is_refused;
-            if let Err(error) = result {
-                self.urls.mark_failed(&url);
-                if !matches!(error, DialError::Unsupported) {
-                    let reason = error.to_string();
-                    self.shared.metrics.dialled(self.peer, Some(&reason));
-                    self.status.deactivate(self.kind.log_name(), "dial", &reason);
+            current.take_if(|stream| stream.has_ended());
+            match result {
+                Ok(response) => {
+                    let stream = Arc::new(OpenStream {
+                        silence_limit: response.election.map(|election| MIN_SILENCE_LIMIT.max(election * 3 / 4)),
+                        ..OpenStream::default()
+                    });
+                    if let Some(silent) = current.replace(stream.clone()) {
+                        *silent.is_replaced.lock() = true;
+                        reader.replaced.send_replace(());
+                    }
+                    tasks.spawn(reader.clone().stream(response, stream));
                 }
+                Err(error) => reader.dial_failed(&url, &error, current.is_some()),
+            }
+            if let Some(stream) = &current {
+                stream.failed().await;
+                had_stream = true;
+                sleep_until(next_dial).await;
+                continue;
             }
             // A proxy that restarts refuses connections too. Only a peer that has exited also closes those that it opened.
-            if had_stream && is_refused && timeout_at(next_dial, self.inbound.closed()).await.is_ok() {
+            if had_stream && is_refused && timeout_at(next_dial, reader.inbound.closed()).await.is_ok() {
                 had_stream = false;
-                self.shared.host.report_gone(self.peer);
+                reader.shared.host.report_gone(reader.peer);
             }
             sleep_until(next_dial).await;
         }
     }
 
-    async fn dial_and_read(&self, url: &PeerUrl) -> Result<(), DialError> {
+    /// While a silent stream is open, the peer stays active: the stream may recover.
+    fn dial_failed(&self, url: &PeerUrl, error: &DialError, has_stream: bool) {
+        self.urls.mark_failed(url);
+        if !matches!(error, DialError::Unsupported) && !has_stream {
+            let reason = error.to_string();
+            self.shared.metrics.dialled(self.peer, Some(&reason));
+            self.status.deactivate(self.kind.log_name(), "dial", &reason);
+        }
+    }
+
+    async fn dial(&self, url: &PeerUrl) -> Result<Response, DialError> {
         let timing = &self.shared.config.timing;
         let timeouts = Timeouts {
             dial: timing.dial,
@@ -129,15 +210,14 @@ impl Reader {
             "x-raft-to",
             HeaderValue::from_str(&self.peer.to_string()).map_err(io::Error::other)?,
         );
+        headers.insert(notes::HEADER, notes::header_value(timing.election));
         let response = timeout(timing.dial, StreamResponse::get(io, &path, &headers)).await;
         let mut response = response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         let checked = self.check(&mut response).await;
         if let Some(verdict) = checked.as_ref().map_or_else(DialError::verdict, |()| Some(StreamVerdict::Welcome)) {
             self.shared.host.received(self.peer, url, verdict);
         }
-        checked?;
-        self.stream(response).await;
-        Ok(())
+        checked.map(|()| response)
     }
 
     /// Checks the version header and the status of the response.
@@ -163,7 +243,8 @@ impl Reader {
         }
     }
 
-    async fn stream(&self, body: Response) {
+    async fn stream(self: Arc<Reader>, body: Response, stream: Arc<OpenStream>) {
+        let _accepts_notes = self.note_streams.upgrade().filter(|_| body.election.is_some());
         self.shared.metrics.dialled(self.peer, None);
         self.status.activate();
         let fields = [
@@ -172,29 +253,34 @@ impl Reader {
         ];
         let established = "established TCP streaming connection with remote peer";
         self.shared.log(Level::Info, established, &fields);
-        let end = match self.decode(body).await {
+        let end = match self.decode(body, &stream).await {
             Ok(()) => StreamEnd::Eof,
             Err(end) => end,
         };
+        stream.ended.send_replace(true);
         let [kind, peer] = fields;
         let fields = [kind, peer, ("error", Value::from(end.to_string()))];
         self.shared
             .log(Level::Warn, "lost TCP streaming connection with remote peer", &fields);
-        if !matches!(end, StreamEnd::Eof) {
+        if !matches!(end, StreamEnd::Eof) && !*stream.is_replaced.lock() {
             self.status.deactivate(self.kind.log_name(), "read", &end.to_string());
         }
     }
 
-    async fn decode(&self, mut body: Response) -> Result<(), StreamEnd> {
+    async fn decode(&self, mut body: Response, stream: &OpenStream) -> Result<(), StreamEnd> {
         let mut decoder = match self.kind {
             StreamKind::MsgApp => Decoder::MsgApp(MsgAppDecoder::new(self.peer.0, self.shared.id().0)),
             StreamKind::Message => Decoder::Message(MessageDecoder::default()),
         };
         let mut delivered = 0usize;
         while let Some(bytes) = body.next().await? {
+            stream.heard_at.lock().iter_mut().for_each(|at| *at = Instant::now());
             decoder.push(bytes);
             while let Some(frame) = decoder.frame()? {
                 let Frame::Message(message) = frame else { continue };
+                if notes::is_note(&message) {
+                    stream.heard_at.lock().get_or_insert_with(Instant::now);
+                }
                 self.deliver(message);
                 delivered += 1;
                 if delivered.is_multiple_of(MESSAGES_PER_YIELD) {
@@ -211,7 +297,9 @@ impl Reader {
     fn deliver(&self, message: Message) {
         let from = MemberId(message.from());
         let kind = message.r#type();
-        self.shared.metrics.received_bytes(from, message_len(&message) as u64);
+        if !notes::is_note(&message) {
+            self.shared.metrics.received_bytes(from, message_len(&message) as u64);
+        }
         match self.shared.deliver(message) {
             Ok(()) => {}
             Err(DeliveryError::Refused(Refusal::Full)) => {

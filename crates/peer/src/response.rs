@@ -4,6 +4,7 @@
 //! share, and that is reused once they are gone. hyper would pass each chunk through a channel.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -11,6 +12,7 @@ use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::hooks::Io;
+use crate::notes;
 
 /// The size of the read buffer, which also limits the response headers.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -32,6 +34,8 @@ enum Expect {
 pub(crate) struct StreamResponse<S> {
     pub status: StatusCode,
     pub server_version: Option<HeaderValue>,
+    /// The peer's election timeout, if it accepts notes.
+    pub election: Option<Duration>,
     io: S,
     unread: BytesMut,
     expect: Expect,
@@ -64,6 +68,7 @@ impl<S: Io> StreamResponse<S> {
         let mut response = StreamResponse {
             status: StatusCode::CONTINUE,
             server_version: None,
+            election: None,
             io,
             unread: BytesMut::new(),
             expect: Expect::UntilClose,
@@ -87,6 +92,7 @@ impl<S: Io> StreamResponse<S> {
         let header = |name: &str| Some(head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name))?.value);
         self.status = StatusCode::from_u16(head.code.unwrap_or(0)).map_err(malformed)?;
         self.server_version = header("x-server-version").and_then(|value| HeaderValue::from_bytes(value).ok());
+        self.election = header(notes::HEADER.as_str()).and_then(notes::parse_header);
         self.expect = match (header("transfer-encoding"), header("content-length")) {
             (Some(coding), _) if coding.eq_ignore_ascii_case(b"chunked") => Expect::ChunkSize,
             (Some(_), _) => return Err(malformed("unsupported transfer encoding")),

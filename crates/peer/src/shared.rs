@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::hooks::{Connect, Host, Level, Log, Metrics, Refusal, Value};
+use crate::notes;
 use crate::version::{self, MajorMinor};
 
 /// The header that identifies a process incarnation, in the response to a POSTed MsgHup. Two processes may claim the
@@ -41,6 +42,8 @@ pub struct Config {
 /// Timeouts and intervals. The defaults follow etcd's.
 #[derive(Clone, Debug)]
 pub struct Timing {
+    /// The election timeout. Peers replace a stream from this member that is silent for most of it.
+    pub election: Duration,
     /// The timeout for connecting, and again for the response to a stream request: one second plus the election
     /// timeout.
     pub dial: Duration,
@@ -63,6 +66,7 @@ impl Timing {
     pub fn for_election(timeout: Duration) -> Timing {
         let idle_timeout = Duration::from_secs(5);
         Timing {
+            election: timeout,
             dial: Duration::from_secs(1) + timeout,
             redial: Duration::from_millis(100),
             silence: idle_timeout,
@@ -150,6 +154,9 @@ impl Shared {
 
     /// Reports a message that was dropped before any of it was sent.
     pub fn report_unsent(&self, peer: MemberId, message: Message) {
+        if notes::is_note(&message) {
+            return;
+        }
         self.host.report_unreachable(peer);
         if message.r#type() == MessageType::MsgProp {
             self.host.unsent(message);
@@ -187,6 +194,10 @@ impl Shared {
     /// Passes a received message to the host.
     pub fn deliver(&self, message: Message) -> Result<(), DeliveryError> {
         self.check_message(&message)?;
+        if notes::is_note(&message) {
+            self.host.note(MemberId(message.from()), message.context.unwrap_or_default());
+            return Ok(());
+        }
         // Raft's local message types are never valid from the network, and are dropped.
         use MessageType as T;
         match message.r#type() {

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use api::MemberId;
 use api::pb::raftpb::Message;
+use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -163,6 +164,28 @@ impl Transport {
         members.peers.values().for_each(Peer::flush);
     }
 
+    /// Sends a note to one peer, at most once. Returns false if it certainly cannot arrive.
+    pub fn send_note(&self, to: MemberId, note: Bytes) -> bool {
+        let members = self.members.read();
+        members
+            .peers
+            .get(&to.0)
+            .is_some_and(|peer| peer.send_note(note, &[StreamKind::Message]))
+    }
+
+    /// Sends a note to every peer, on both streams. A large message can block one, but rarely both. Once a stream has
+    /// carried a note, the peer expects one every half election timeout, and otherwise replaces the stream.
+    pub fn broadcast_note(&self, note: &Bytes) {
+        for peer in self.members.read().peers.values() {
+            peer.send_note(note.clone(), &[StreamKind::Message, StreamKind::MsgApp]);
+        }
+    }
+
+    /// Starts a path check to every peer. [`Host::path_checked`] reports those that pass.
+    pub fn check_paths(&self) {
+        self.members.read().peers.values().for_each(Peer::check_path);
+    }
+
     /// Sends a MsgSnap and its image in the background, and reports the outcome through [`Host::report_snapshot`].
     /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running.
     pub fn send_snapshot(&self, message: Message, image: Image) {
@@ -218,8 +241,13 @@ impl Transport {
         id: MemberId,
         kind: StreamKind,
         direct_writer: Option<DirectWriter>,
+        accepts_notes: bool,
     ) -> Option<StreamBody> {
-        self.members.read().peers.get(&id.0).map(|peer| peer.attach(kind, direct_writer))
+        self.members
+            .read()
+            .peers
+            .get(&id.0)
+            .map(|peer| peer.attach(kind, direct_writer, accepts_notes))
     }
 
     pub(crate) fn is_peer(&self, id: MemberId) -> bool {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use crate::codec::{MsgAppEncoder, put_link_heartbeat, put_msgapp_heartbeat, put_stream_message};
 use crate::direct_write::DirectWriter;
 use crate::hooks::{Level, Value};
+use crate::notes::is_note;
 use crate::shared::Shared;
 use crate::status::Status;
 
@@ -95,6 +96,7 @@ impl Encoder {
 
 /// An attached stream connection.
 struct Connection {
+    accepts_notes: bool,
     queue: Mutex<SendQueue>,
     /// Used by the connection's task while it has data to write, otherwise by the holder of the `queue` lock.
     encoder: Mutex<Encoder>,
@@ -127,7 +129,7 @@ impl StreamWriter {
     #[allow(clippy::result_large_err)] // returns the argument to the caller
     pub fn try_enqueue(&self, message: Message) -> Result<(), EnqueueError> {
         let attached = self.attached.lock();
-        let Some(connection) = &*attached else {
+        let Some(connection) = attached.as_ref().filter(|stream| stream.accepts_notes || !is_note(&message)) else {
             return Err(EnqueueError::Closed(message));
         };
         let mut queue = connection.queue.lock();
@@ -212,6 +214,7 @@ impl StreamWriter {
         peer: MemberId,
         status: &Arc<Status>,
         direct_writer: Option<DirectWriter>,
+        accepts_notes: bool,
     ) -> StreamBody {
         if let Some(direct_writer) = &direct_writer {
             // The response headers must be written first.
@@ -230,6 +233,7 @@ impl StreamWriter {
             msgapp: MsgAppEncoder::default(),
         };
         let connection = Arc::new(Connection {
+            accepts_notes,
             queue: Mutex::new(queue),
             encoder: Mutex::new(encoder),
         });

@@ -293,6 +293,11 @@ impl<S: Storage> RawNode<S> {
         progress.into_iter().flatten().map(|(id, progress)| (*id, progress))
     }
 
+    /// All voters and learners. Their progress is meaningful only on a leader.
+    pub fn members(&self) -> impl Iterator<Item = (u64, &Progress)> {
+        self.raft.tracker.progress.iter().map(|(id, progress)| (*id, progress))
+    }
+
     /// On a leader, sends `id` the entries that it lacks, as far as flow control and the storage allow.
     pub fn send_entries(&mut self, id: u64) {
         while self.raft.role == Role::Leader && self.raft.try_send_append(id, false) {}

@@ -30,7 +30,7 @@ pub fn usage() -> String {
     format!(
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
          \x20          [--members 1..7] [--seconds VIRTUAL] [--until MICROSECONDS] [--operations {}] [--quota BYTES]\n\
-         \x20          [--long-delays] [--without PART,...] [--planted BUG] [--canaries TIMES]\n\
+         \x20          [--long-delays] [--gray] [--without PART,...] [--planted BUG] [--canaries TIMES]\n\
          \x20      sim --backups [--seeds N] [--from S] [--keep-going] [--verbose] [--canaries RUNS]\n\
          parts: {}\n\
          bugs: {}",
@@ -60,6 +60,7 @@ impl Arguments {
                 "--backups" => parsed.backups = true,
                 "--keep-going" => parsed.keeps_going = true,
                 "--long-delays" => parsed.settings.long_delays = true,
+                "--gray" => parsed.settings.gray = true,
                 "--shrink" => parsed.shrinks = true,
                 "--verbose" => parsed.verbose = true,
                 _ => parsed.set_option(&name, &args.next()?)?,
@@ -115,6 +116,9 @@ pub fn replay_command(seed: u64, settings: &Settings) -> String {
     }
     if settings.long_delays {
         command += " --long-delays";
+    }
+    if settings.gray {
+        command += " --gray";
     }
     if !settings.without.is_empty() {
         command += &format!(" --without {}", settings.without.join(","));

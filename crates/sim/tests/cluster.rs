@@ -34,12 +34,19 @@ fn run_passing_seeds(seeds: std::ops::Range<u64>, settings: &Settings) -> Report
 /// Checks a regression seed: it must pass, and still reach the path on which it found its bug. Any change to the
 /// product or the simulator can move a seed off its path; the failure then names a replacement.
 fn holds_on_path(seed: u64, settings: &Settings, path: &str) {
+    let settings = &without_fitness(settings.clone());
     let reaches = |seed: &u64| run_passing_seeds(*seed..seed + 1, settings).reached.contains_key(path);
     assert!(
         reaches(&seed),
         "seed {seed} no longer reaches {path:?}; replace it with {:?}",
         (1..5_000).find(reaches)
     );
+}
+
+/// Status reports and gray faults use the RNG, so tuning them would move every seed off its path.
+fn without_fitness(mut settings: Settings) -> Settings {
+    settings.without.extend(["fitness", "gray"]);
+    settings
 }
 
 fn of_members(members: usize) -> Settings {
@@ -162,6 +169,25 @@ fn rare_paths_are_reached() {
     }
 }
 
+#[test]
+#[ignore = "long"]
+fn invariants_hold_with_gray_failures() {
+    let gray = Settings {
+        gray: true,
+        ..Settings::default()
+    };
+    let totals = run_passing_seeds(9_000..9_100, &gray);
+    for path in [
+        "a member was stalled",
+        "an unfit member recovered",
+        "a leader that could not replicate transferred leadership",
+        "leadership moved to a member that reached more",
+        "leadership moved to a higher priority",
+    ] {
+        assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
+    }
+}
+
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
 #[test]
 #[ignore = "long"]
@@ -201,6 +227,7 @@ fn catch(bug: InjectedBug, max_seeds: u64, operations: Operations) -> String {
 }
 
 fn catch_with(bug: InjectedBug, max_seeds: u64, baseline: Settings) -> String {
+    let baseline = without_fitness(baseline);
     let settings = Settings {
         planted: Some(bug),
         ..baseline.clone()

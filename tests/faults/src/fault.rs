@@ -31,6 +31,12 @@ pub enum Fault {
     /// A one-way partition, which drops the packets from peers to a member, or from it to them.
     CutIncoming,
     CutOutgoing,
+    /// Cuts the link between the leader and one follower.
+    CutLink,
+    /// The leader's large packets are lost: those to one follower, to all, or those from all.
+    LargeToFollower,
+    LargeFromLeader,
+    LargeToLeader,
     /// 50 ms +- 10 ms and 5 % loss on every link, the clients' too.
     SlowNet,
     /// A member's wall clock jumps one hour forward or backward.
@@ -41,7 +47,7 @@ pub enum Fault {
     DiskFull,
 }
 
-const NAMES: [(Fault, &str); 16] = [
+const NAMES: [(Fault, &str); 20] = [
     (Fault::KillLeader, "kill-leader"),
     (Fault::KillFollower, "kill-follower"),
     (Fault::KillAny, "kill-any"),
@@ -54,11 +60,18 @@ const NAMES: [(Fault, &str); 16] = [
     (Fault::CutTwo, "cut-two"),
     (Fault::CutIncoming, "cut-incoming"),
     (Fault::CutOutgoing, "cut-outgoing"),
+    (Fault::CutLink, "cut-link"),
+    (Fault::LargeToFollower, "large-to-follower"),
+    (Fault::LargeFromLeader, "large-from-leader"),
+    (Fault::LargeToLeader, "large-to-leader"),
     (Fault::SlowNet, "slow-net"),
     (Fault::Clock, "clock"),
     (Fault::SlowDisk, "slow-disk"),
     (Fault::DiskFull, "disk-full"),
 ];
+
+/// The largest packet that passes a link that loses large ones.
+const SMALL_PACKET_BYTES: usize = 1000;
 
 /// The failpoint before each WAL write, named as in etcd.
 const SLOW_DISK_FAILPOINT: &str = "raftBeforeSave";
@@ -70,8 +83,8 @@ pub struct InjectedFault {
 }
 
 impl Fault {
-    pub const ALL: [Fault; 16] = {
-        let mut all = [Fault::KillLeader; 16];
+    pub const ALL: [Fault; 20] = {
+        let mut all = [Fault::KillLeader; 20];
         let mut index = 0;
         while index < all.len() {
             all[index] = NAMES[index].0;
@@ -109,7 +122,9 @@ impl Fault {
             Fault::Clock | Fault::SlowDisk if !has_ours => {
                 Some("needs an `ours` member: Go reads its clock without libc and has no failpoints")
             }
-            Fault::KillFollower if options.members.len() < 2 => Some("needs a follower"),
+            Fault::KillFollower | Fault::CutLink | Fault::LargeToFollower if options.members.len() < 2 => {
+                Some("needs a follower")
+            }
             _ => None,
         }
     }
@@ -119,6 +134,7 @@ impl Fault {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny | Fault::TermLeader | Fault::KillEither => {
                 Duration::ZERO
             }
+            Fault::CutLink | Fault::LargeToFollower | Fault::LargeFromLeader | Fault::LargeToLeader => 8 * election,
             Fault::SlowNet | Fault::DiskFull => 8 * election,
             _ => 3 * election,
         }
@@ -131,7 +147,11 @@ impl Fault {
 
     /// The padding of written values. For a full disk, it is large enough that the database file keeps growing.
     pub fn value_bytes(self) -> usize {
-        if self == Fault::DiskFull { 8 << 10 } else { 16 }
+        match self {
+            Fault::DiskFull => 8 << 10,
+            Fault::LargeToFollower | Fault::LargeFromLeader | Fault::LargeToLeader => 2 * SMALL_PACKET_BYTES,
+            _ => 16,
+        }
     }
 
     fn targets(self, leader: usize, options: &Options, rng: &mut SimRng) -> Vec<usize> {
@@ -139,7 +159,8 @@ impl Fault {
         let followers: Vec<usize> = all.iter().copied().filter(|member| *member != leader).collect();
         match self {
             Fault::KillLeader | Fault::TermLeader | Fault::PauseLeader | Fault::CutLeader => vec![leader],
-            Fault::KillFollower => vec![rng.pick(&followers)],
+            Fault::LargeFromLeader | Fault::LargeToLeader => vec![leader],
+            Fault::KillFollower | Fault::CutLink | Fault::LargeToFollower => vec![rng.pick(&followers)],
             Fault::CutTwo => {
                 let first = rng.pick(&all);
                 let rest: Vec<usize> = all.into_iter().filter(|member| *member != first).collect();
@@ -171,6 +192,11 @@ impl Fault {
             is_cut: true,
             ..Link::default()
         };
+        let narrow = Link {
+            max_bytes: Some(SMALL_PACKET_BYTES),
+            ..Link::default()
+        };
+        let leading = cluster.members[leader].number;
         let is_peer_link = |from: u8, to: u8| from != CLIENTS && to != CLIENTS;
         match self {
             Fault::KillLeader | Fault::KillFollower | Fault::KillAny => cluster.members[first].signal(Signal::KILL)?,
@@ -186,12 +212,18 @@ impl Fault {
             }
             Fault::CutIncoming => cluster.network.set(cut, |from, to| is_peer_link(from, to) && to == number),
             Fault::CutOutgoing => cluster.network.set(cut, |from, to| is_peer_link(from, to) && from == number),
+            Fault::CutLink => cluster
+                .network
+                .set(cut, |from, to| [(from, to), (to, from)].contains(&(leading, number))),
+            Fault::LargeToFollower => cluster.network.set(narrow, |from, to| (from, to) == (leading, number)),
+            Fault::LargeFromLeader => cluster.network.set(narrow, |from, to| is_peer_link(from, to) && from == number),
+            Fault::LargeToLeader => cluster.network.set(narrow, |from, to| is_peer_link(from, to) && to == number),
             Fault::SlowNet => {
                 let slow = Link {
-                    is_cut: false,
                     delay: Duration::from_millis(50),
                     jitter: Duration::from_millis(10),
                     loss: 50,
+                    ..Link::default()
                 };
                 cluster.network.set(slow, |_, _| true);
             }
@@ -218,6 +250,10 @@ impl InjectedFault {
             | Fault::CutTwo
             | Fault::CutIncoming
             | Fault::CutOutgoing
+            | Fault::CutLink
+            | Fault::LargeToFollower
+            | Fault::LargeFromLeader
+            | Fault::LargeToLeader
             | Fault::SlowNet => cluster.network.heal(),
             Fault::Clock => member.set_clock(0)?,
             Fault::SlowDisk => member.set_failpoint(SLOW_DISK_FAILPOINT, None)?,

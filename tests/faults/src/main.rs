@@ -7,7 +7,7 @@
 //! - Environment: `member`, `cluster` and `endpoints`. The sandbox, network and test CA are in `testkit`.
 //! - Clients: `load`, `kv_clients` and `watchers`. They record their results in `recorder` and `history`.
 //! - Control: `options`, `fault`, `run` and `report`.
-//! - Subcommands for `tests/handbook`: `writer` and `dns`.
+//! - Subcommands for other harnesses: `writer`, `dns` and `lab`.
 
 mod cluster;
 mod dns;
@@ -15,6 +15,7 @@ mod endpoints;
 mod fault;
 mod history;
 mod kv_clients;
+mod lab;
 mod load;
 mod member;
 mod options;
@@ -31,7 +32,12 @@ use testkit::sandbox;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
-    match arguments.next_if(|word| word == "writer" || word == "dns").as_deref() {
+    match arguments
+        .next_if(|word| ["writer", "dns", "network", "disk"].contains(&word.as_str()))
+        .as_deref()
+    {
+        Some("network") => return block_on(async { lab::network(arguments) }),
+        Some("disk") => return block_on(async { lab::disk(arguments) }),
         Some("writer") => return block_on(writer::run(arguments)),
         Some(_) => return block_on(async { dns::run(arguments).map(|never| match never {}) }),
         None => {}
@@ -39,7 +45,7 @@ fn main() -> ExitCode {
     let options = match Options::parse(arguments) {
         Ok(Some(options)) => options,
         Ok(None) => {
-            print!("{}\n{}{}", options::HELP, writer::HELP, dns::HELP);
+            print!("{}\n{}{}{}", options::HELP, writer::HELP, dns::HELP, lab::HELP);
             return ExitCode::SUCCESS;
         }
         Err(error) => {

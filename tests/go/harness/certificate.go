@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// A Certificate describes a certificate for 127.0.0.1 that is valid for both servers and clients.
+// A Certificate describes a certificate for 127.0.0.1 and the hosts of a [Network] that is valid for both servers and clients.
 type Certificate struct {
 	// CommonName defaults to "test".
 	CommonName   string
@@ -37,6 +37,9 @@ func (c *Cluster) Issue(certificate Certificate, certFile, keyFile string) tls.C
 	}
 	template, key := certificate.template()
 	template.KeyUsage, template.IPAddresses = x509.KeyUsageDigitalSignature, []net.IP{net.IPv4(127, 0, 0, 1)}
+	for host := range maxHosts {
+		template.IPAddresses = append(template.IPAddresses, net.ParseIP(hostAddress(host)))
+	}
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	leaf := c.sign(certFile, template, c.ca.Leaf, key, c.ca.PrivateKey)
 	c.writePEM(keyFile, "PRIVATE KEY", Must(x509.MarshalPKCS8PrivateKey(key)))

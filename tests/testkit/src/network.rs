@@ -42,6 +42,8 @@ pub struct Link {
     pub jitter: Duration,
     /// The packets lost per 1000.
     pub loss: u32,
+    /// Larger packets are lost, as with a wrong MTU.
+    pub max_bytes: Option<usize>,
 }
 
 /// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
@@ -131,7 +133,8 @@ impl Router {
 
     fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SplitMix) {
         let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
-        if link.is_cut || rng.below(1000) < u64::from(link.loss) {
+        if link.is_cut || link.max_bytes.is_some_and(|max| packet.len() > max) || rng.below(1000) < u64::from(link.loss)
+        {
             return;
         }
         if link.delay.is_zero() {

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 
+const DELAY_POLL: Duration = Duration::from_millis(50);
+
 /// Spawns the command; a zero delay installs no filter.
 ///
 /// # Errors
@@ -19,6 +21,14 @@ pub fn spawn(command: &mut Command, delay: Duration) -> io::Result<Child> {
     if delay.is_zero() {
         return command.spawn();
     }
+    spawn_with(command, move || delay)
+}
+
+/// As [`spawn`], with a delay that may change, also for a call that is already suspended.
+///
+/// # Errors
+/// As [`spawn`].
+pub fn spawn_with(command: &mut Command, delay: impl Fn() -> Duration + Send + 'static) -> io::Result<Child> {
     // A filter applies to the installing thread and its children, so that thread does nothing else.
     let start = || io::Result::Ok((install_filter()?, command.spawn()?));
     let (listener, child) = std::thread::scope(|scope| scope.spawn(start).join().expect("no panic"))?;
@@ -26,12 +36,14 @@ pub fn spawn(command: &mut Command, delay: Duration) -> io::Result<Child> {
     let receiving = listener.clone();
     std::thread::spawn(move || {
         while let Some(id) = next_call(&receiving)
-            && sender.send((id, Instant::now() + delay)).is_ok()
+            && sender.send((id, Instant::now())).is_ok()
         {}
     });
     std::thread::spawn(move || {
-        for (id, due) in suspended {
-            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        for (id, since) in suspended {
+            while let Some(rest) = delay().checked_sub(since.elapsed()).filter(|rest| !rest.is_zero()) {
+                std::thread::sleep(rest.min(DELAY_POLL));
+            }
             let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
             let mut response = libc::seccomp_notif_resp {
                 id,

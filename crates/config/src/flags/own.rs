@@ -88,4 +88,24 @@ pub(super) const OWN: &[Flag] = &[
         "Back up continuously to this URL: file:///path, s3://bucket/prefix, gs://bucket/prefix or \
          az://container/prefix. Set it on every member. Empty disables backups.",
     ),
+    flag(
+        "leader-priority",
+        Uint(|c| &mut c.leader_priority),
+        "50",
+        "From 0 to 100. Leadership moves to a fit voter with a higher priority. 0 makes an arbiter, which leads only if \
+         no other member can.",
+    ),
+    flag(
+        "standby",
+        Bool(|c| &mut c.standby),
+        "false",
+        "Mark this member as a permanent learner in a second site. Alerts then watch its lag instead of expecting its \
+         promotion.",
+    ),
+    flag(
+        "zone",
+        Text(|c| &mut c.zone),
+        "",
+        "The site or availability zone of this member, for metrics and etcdctl doctor. Empty means unknown.",
+    ),
 ];

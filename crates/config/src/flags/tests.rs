@@ -126,7 +126,10 @@ fn zero_defaults_match_the_contract() {
 #[test]
 fn feature_gates_match_the_contract() {
     let rows = table("feature-gates.tsv");
-    let gates: Vec<_> = GATES.iter().filter(|gate| gate.name != "FastFailover").collect();
+    let gates: Vec<_> = GATES
+        .iter()
+        .filter(|gate| !["FastFailover", "StepAside"].contains(&gate.name))
+        .collect();
     assert_eq!(rows.len(), gates.len());
     for (row, gate) in rows.iter().zip(gates) {
         assert_eq!(row["name"], gate.name);

@@ -1,6 +1,7 @@
 //! The rules, in the order of cause and effect. docs/operating/diagnose.md lists their thresholds.
 
 mod clients;
+mod fitness;
 mod host;
 mod membership;
 mod network;
@@ -12,6 +13,8 @@ use compat::strconv::printable;
 
 use crate::cluster::{Cluster, Member, State};
 use crate::{Finding, Severity};
+
+pub(crate) use fitness::zone_summary;
 
 type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
 
@@ -31,6 +34,8 @@ const RULES: &[Rule] = &[
     quotas::nearly_full,
     clients::expensive_ranges,
     network::lagging,
+    fitness::unfit,
+    fitness::lagging_standby,
     clients::slow_watchers,
     storage::backup,
     host::clock,

@@ -49,6 +49,22 @@ pub async fn serve_connection<IO, S, H>(
     S: Service,
     H: HttpHandler,
 {
+    let mut shutdown = std::pin::pin!(shutdown);
+    let mut drain = None;
+    if let Some(held) = service.connect(&connection) {
+        tokio::select! {
+            biased;
+            admitted = held => drain = Some(admitted),
+            () = &mut shutdown => return,
+        }
+    }
+    let shutdown = async {
+        let Some(drain) = &mut drain else { return shutdown.await };
+        tokio::select! {
+            () = shutdown => {}
+            () = drain => {}
+        }
+    };
     let ready = Arc::new(Ready::default());
     let keepalive = KeepAlive {
         interval: Some(config.keepalive_interval),

@@ -100,6 +100,11 @@ impl HeaderSink for RequestHead {
             FieldKind::ContentType => self.content_type(text),
             // Only validated; no handler sees it.
             FieldKind::Te => return self.malformed |= !matches!(text, b"" | b"trailers"),
+            // It comes last, after any name that the application has set.
+            FieldKind::UserAgent => {
+                let last = text.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
+                self.metadata.is_grpc_go = last.starts_with(b"grpc-go/");
+            }
             FieldKind::GrpcTimeout => {
                 let timeout = grpc::parse_timeout(text);
                 self.timeout = timeout.as_ref().ok().copied().or(self.timeout);

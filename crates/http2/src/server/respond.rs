@@ -157,6 +157,10 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             Err(status) if trailers_only && status.unprocessed => return self.refuse_and_drain(slot, id, status),
             status => status,
         };
+        if status.as_ref().is_err_and(|status| status.unprocessed) {
+            // Before the trailers, so that the client reopens the stream on another connection.
+            self.shutdown();
+        }
         let code = status.as_ref().map_or_else(|status| status.code, |()| Code::OK);
         self.wire.headers(id, true, |encoder, out| {
             if trailers_only {

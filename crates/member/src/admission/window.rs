@@ -64,6 +64,15 @@ impl Window {
         }
     }
 
+    /// When the oldest write that has not reached this member's Raft log was admitted.
+    pub fn oldest_unlogged(&self) -> Option<Duration> {
+        self.in_flight
+            .values()
+            .filter(|write| !write.is_logged)
+            .map(|write| write.admitted)
+            .min()
+    }
+
     /// The write was rejected or overwritten.
     pub fn release(&mut self, id: ProposalId) {
         self.take(id);

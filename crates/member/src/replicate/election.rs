@@ -6,6 +6,7 @@
 //! - Only pre-votes start early. A member that still hears the leader ignores them, so a term ends only if a quorum has
 //!   lost the leader.
 //! - Everything here is a campaign or a dropped message, which Raft tolerates at any time. Clocks affect only speed.
+//! - Priorities and timeouts set only the order of campaigns. No member refuses a vote because of them.
 //! - Staggering ends with the term, or 1.5 election timeouts after the leader's last message. Raft's randomized timer
 //!   runs throughout, and handles all later rounds.
 
@@ -19,6 +20,8 @@ use super::{Effect, Effects, Replicator};
 
 /// Consecutive ranks campaign a heartbeat interval divided by this apart.
 const RANKS_PER_TICK: u32 = 4;
+/// A member that should not lead lets the others campaign for this many rounds first.
+const RELUCTANT_ROUNDS: u32 = 2;
 
 /// Why a member needed a new leader, as that member saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +99,9 @@ struct Candidacy {
     /// The candidates that this member has yielded to. It yields only once to each, because a better candidate may be
     /// unable to win.
     yielded_to: Vec<u64>,
+    /// The candidates with a lower ID that this member has outranked. It does so only once for each, because they may
+    /// not know its rank.
+    outranked: Vec<u64>,
     /// The pre-votes for the latest campaign are not counted.
     has_yielded: bool,
 }
@@ -148,6 +154,12 @@ impl Replicator {
         if self.role == Role::Leader {
             return self.elections.heard(self.term(), self.now);
         }
+        if self.is_reluctant() {
+            // Later than any random timeout of the others, and different for each member and term.
+            let election = u64::from(self.intervals.election);
+            let offset = self.member.0.rotate_right(self.term() as u32) % election;
+            self.node.set_election_timeout(2 * election + offset);
+        }
         self.elections.silent_ticks = self.elections.silent_ticks.saturating_add(1);
         if self.elections.silent_ticks == self.intervals.election {
             let heard_at = self.elections.heard_at;
@@ -157,7 +169,17 @@ impl Replicator {
         }
     }
 
+    pub(super) fn is_reluctant(&self) -> bool {
+        self.fitness().is_some_and(|fitness| fitness.is_reluctant(&self.node.voters()))
+    }
+
+    /// Orders candidates with equal Raft logs: the lowest goes first.
+    fn rank(&self, id: u64) -> impl Ord + use<> {
+        (self.fitness().map(|fitness| fitness.rank(id)), id)
+    }
+
     pub(super) fn peer_gone(&mut self, peer: MemberId, effects: &mut Effects) {
+        self.with_fitness(|fitness| fitness.peer_gone(peer));
         if peer.0 != self.elections.leader || peer == self.member {
             return;
         }
@@ -168,21 +190,29 @@ impl Replicator {
         }
     }
 
-    /// Schedules this member's campaigns. The voter with the lowest ID goes first, at `start`.
+    /// Schedules this member's campaigns. The voter with the lowest rank goes first, at `start`.
     fn stagger(&mut self, start: Duration, effects: &mut Effects) {
         if !self.may_stagger() || self.elections.candidacy.is_some() {
             return;
         }
         let mut voters = self.node.voters();
         voters.retain(|id| *id != self.elections.leader);
+        voters.sort_by_key(|id| self.rank(*id));
         let Some(rank) = voters.iter().position(|id| *id == self.member.0) else {
             return;
         };
         let spacing = self.intervals.tick / RANKS_PER_TICK;
+        let round = spacing * RANKS_PER_TICK.max(voters.len() as u32);
+        let delay = if self.is_reluctant() {
+            RELUCTANT_ROUNDS * round
+        } else {
+            Duration::ZERO
+        };
         self.elections.candidacy = Some(Candidacy {
-            next_campaign: start + spacing * rank as u32,
-            round: spacing * RANKS_PER_TICK.max(voters.len() as u32),
+            next_campaign: start + delay + spacing * rank as u32,
+            round,
             yielded_to: Vec::new(),
+            outranked: Vec::new(),
             has_yielded: false,
         });
         self.campaign_if_due(effects);
@@ -209,19 +239,24 @@ impl Replicator {
     }
 
     /// Whether to pass this election message to Raft. Network delay may exceed the spacing of the ranks, so two
-    /// pre-candidates settle which of them continues: the one with the newer Raft log, else the one with the lower ID.
+    /// pre-candidates settle which of them continues: the one with the newer Raft log, else the one with the lower rank.
     pub(super) fn admits_vote(&mut self, message: &Message, kind: MessageType) -> bool {
         let is_transfer = kind == MessageType::MsgTimeoutNow || !message.context().is_empty();
         if is_transfer && message.term() >= self.term() {
             self.elections.pending.get_or_insert((ElectionCause::LeaderTransfer, self.now));
         }
+        let from = message.from();
+        if kind == MessageType::MsgTimeoutNow && message.term() == self.term() {
+            self.with_fitness(|fitness| fitness.asked_to_lead(MemberId(from)));
+        }
         let is_this_election = self.may_stagger() && message.term() == self.term() + 1;
+        let logs = (message.log_term(), message.index()).cmp(&(self.node.last_term(), self.node.last_index()));
+        let is_better = logs.then(self.rank(self.member.0).cmp(&self.rank(from))).is_gt();
+        // Without the old leader and this member, five voters still have a quorum.
+        let is_dispensable = self.is_reluctant() && self.node.voters().len() > 4;
         let Some(own) = self.elections.candidacy.as_mut().filter(|_| is_this_election) else {
             return true;
         };
-        let from = message.from();
-        let is_better = (message.log_term(), message.index(), self.member.0)
-            > (self.node.last_term(), self.node.last_index(), from);
         match kind {
             MessageType::MsgPreVoteResp => message.reject() || !own.has_yielded,
             MessageType::MsgPreVote if is_better && !own.yielded_to.contains(&from) => {
@@ -230,8 +265,12 @@ impl Replicator {
                 own.next_campaign = own.next_campaign.max(self.now + own.round + self.intervals.tick / RANKS_PER_TICK);
                 true
             }
+            MessageType::MsgPreVote if is_dispensable || logs.is_eq() && own.outranked.contains(&from) => true,
             // The sender has lost the leader too, so it would vote for this member now.
-            MessageType::MsgPreVote if !is_better && !own.has_yielded => !self.campaign(),
+            MessageType::MsgPreVote if !is_better && !own.has_yielded => {
+                own.outranked.extend((logs.is_eq() && from < self.member.0).then_some(from));
+                !self.campaign()
+            }
             _ => true,
         }
     }

@@ -13,6 +13,7 @@ use super::backlog::Backlog;
 use super::departure::Departure;
 use super::election::Elections;
 use super::entries;
+use super::health::Health;
 use super::reads::Reads;
 use super::retention::Retention;
 use super::retry::Attempts;
@@ -21,6 +22,7 @@ use super::storage::LogStorage;
 use super::wal_writes::WalWrites;
 use super::{Effect, Effects, Input, Proposal, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
+use crate::fitness::Fitness;
 use crate::limits::{
     MAX_APPLYING_BYTES, MAX_INFLIGHT_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, WRITE_BUDGET_BYTES,
 };
@@ -39,6 +41,8 @@ pub struct Replicator {
     pub(super) fast_failover: bool,
     pub(super) elections: Elections,
     pub(super) attempts: Attempts,
+    /// `None` for a member that behaves like etcd.
+    pub(super) health: Option<Health>,
     pub(super) write_budget: u64,
     pub(super) now: Duration,
     /// The tick from which a stalled database may cause another leadership transfer.
@@ -129,6 +133,7 @@ impl Replicator {
             fast_failover: true,
             elections: Elections::new(start.pre_vote, hard_state.term()),
             attempts: Attempts::default(),
+            health: None,
             write_budget: WRITE_BUDGET_BYTES,
             now: Duration::ZERO,
             next_stall_transfer: 0,
@@ -171,7 +176,7 @@ impl Replicator {
             Input::Propose(proposals) => self.propose(proposals, effects),
             Input::Submit(writes) => self.submit(writes, effects),
             Input::Cancel(id) => self.cancel(id),
-            Input::DatabaseStalled => self.database_stalled(),
+            Input::DatabaseStalled => self.database_stalled(effects),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),
             Input::Read(context) | Input::Confirm(context, _) if self.is_stopping() => {
@@ -188,6 +193,9 @@ impl Replicator {
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
             Input::WalRead(read, entries) => self.wal_read(read, entries),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
+            Input::PinLeader(member) => self.pin_leader(member, effects),
+            Input::Report(from, report) => self.with_fitness(|fitness| fitness.receive(from, *report)),
+            Input::PathChecked(peer, reports) => self.with_fitness(|fitness| fitness.path_checked(peer, reports)),
             Input::Leave => self.leave(effects),
         }
         self.drain_ready(effects);
@@ -211,7 +219,10 @@ impl Replicator {
             effects.push(Effect::LogStalled);
         }
         let try_again = self.ticks.is_multiple_of(u64::from(self.intervals.election));
-        if self.role == Role::Leader && (stalled && try_again || self.removed && self.has_accepting_leader()) {
+        self.tick_fitness(effects);
+        let is_leaving = self.removed && self.has_accepting_leader();
+        if self.role == Role::Leader && (is_leaving || stalled && try_again && !self.transfer_for_stalled_disk(effects))
+        {
             self.transfer_leadership();
         }
         // Retry the proposals that could not be sent: the leader may be reachable again.
@@ -251,18 +262,21 @@ impl Replicator {
         }
     }
 
-    fn database_stalled(&mut self) {
+    fn database_stalled(&mut self, effects: &mut Effects) {
+        self.with_fitness(Fitness::database_stalled);
         if self.role == Role::Leader && self.ticks >= self.next_stall_transfer {
             // If every disk is stalled, leadership must not move at every tick.
             self.next_stall_transfer = self.ticks + self.intervals.request;
-            self.transfer_leadership();
+            if !self.transfer_for_stalled_disk(effects) {
+                self.transfer_leadership();
+            }
         }
     }
 
     /// At startup, advances the election timer once a peer is reachable, so that only about the random part of the
     /// timeout remains. etcd's `--initial-election-tick-advance` does the same.
     fn fast_forward_election(&mut self) {
-        if self.has_fast_forwarded || self.leader != 0 {
+        if self.has_fast_forwarded || self.leader != 0 || self.is_reluctant() {
             return;
         }
         self.has_fast_forwarded = true;

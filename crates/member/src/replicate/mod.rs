@@ -8,6 +8,7 @@ mod backlog;
 mod departure;
 mod election;
 mod entries;
+mod health;
 mod machine;
 mod outgoing;
 mod proposals;
@@ -37,6 +38,7 @@ pub use wal_reader::{WalRead, WalReader};
 
 use self::outgoing::Outgoing;
 use crate::admission::Submission;
+use crate::fitness::{Report, Transfer, Verdict};
 use crate::propose::RequestIds;
 
 /// A request ID. It is in the entry's header, and is the key of the request's waiter.
@@ -147,6 +149,12 @@ pub enum Input {
     SnapshotSent(MemberId, bool),
     /// Transfer leadership to this member.
     TransferLeader(MemberId),
+    /// An operator wants this member to lead, whatever the priorities are.
+    PinLeader(MemberId),
+    /// A peer's [`Effect::Report`].
+    Report(MemberId, Box<Report>),
+    /// A path check to this peer has passed; true if the peer is one that sends reports.
+    PathChecked(MemberId, bool),
     /// Proposals that skip admission, in order.
     Propose(Vec<Proposal>),
     /// Clients' writes, subject to [`crate::admission`].
@@ -202,6 +210,14 @@ pub enum Effect {
     LeaderChanged(MemberId, Term),
     /// The leader of a new term is known.
     Elected(Election),
+    /// Send this to all peers that accept reports. It may be lost.
+    Report(Box<Report>),
+    /// Exchange large packets with each peer over a new connection, and report a success with [`Input::PathChecked`].
+    CheckPaths,
+    /// This member's fitness has changed.
+    Verdict(Verdict),
+    /// This leader has begun to transfer leadership, without a command.
+    Transfer(Transfer),
     /// Step with [`Input::Wake`] after this time. It may replace an earlier request.
     WakeAfter(std::time::Duration),
     /// Delete old WAL segments and snapshots ([`crate::snapshot::purge`]).

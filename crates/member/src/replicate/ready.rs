@@ -61,6 +61,7 @@ impl Replicator {
             self.append(when_durable, effects);
         }
         for state in ready.read_states {
+            self.note_read_index(&state.request_ctx, state.index);
             let confirmed = self.reads.handle_response(&state.request_ctx, state.index, self.term(), self.now);
             if !confirmed.is_empty() {
                 effects.read_at(RaftIndex(self.applied), confirmed);
@@ -91,6 +92,7 @@ impl Replicator {
             // A read index response from the previous leader may never arrive.
             self.reads.requeue();
             self.propose_deferred(effects);
+            self.probe();
         }
         effects.push(Effect::LeaderChanged(MemberId(self.leader), Term(self.term())));
     }
@@ -113,12 +115,16 @@ impl Replicator {
         self.backlog.append(&request.entries);
         self.track_own_removal(&request.entries);
         match self.wal_writes.prepare_batch(request) {
-            Ok(batch) => effects.push(Effect::Append(batch)),
+            Ok(batch) => {
+                self.time_sync(batch.ack);
+                effects.push(Effect::Append(batch));
+            }
             Err(responses) => self.deliver(responses, effects),
         }
     }
 
     pub(super) fn synced(&mut self, ack: LogAck, effects: &mut Effects) {
+        self.note_synced(ack);
         let durable = self.wal_writes.synced(ack);
         if let Some(snapshot) = durable.snapshot {
             let metadata = snapshot.metadata.as_ref();
@@ -166,6 +172,7 @@ impl Replicator {
         if self.role == Role::Leader && self.first_commit_in_term.is_none() && own.is_some() {
             self.first_commit_in_term = own;
             effects.push(Effect::BecameLeader(term));
+            self.probe();
         }
     }
 
@@ -200,6 +207,7 @@ impl Replicator {
             }
         }
         self.evict_applied();
+        self.note_applied();
         if removed {
             self.removed = true;
             self.reject_waiting(effects);

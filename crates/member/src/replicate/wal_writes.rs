@@ -118,6 +118,28 @@ impl WalWrites {
         })
     }
 
+    /// A batch that writes the hard state again and syncs it, to measure the disk; `None` unless the WAL is idle.
+    pub fn sync_hard_state(&mut self) -> Option<LogBatch> {
+        if !self.in_flight.is_empty() {
+            return None;
+        }
+        let ack = self.next_ack();
+        self.in_flight.push_back(InFlight {
+            ack,
+            snapshot: None,
+            responses: Vec::new(),
+            ticks: 0,
+        });
+        self.written = self.current;
+        Some(LogBatch {
+            snapshot: None,
+            entries: Vec::new(),
+            hard_state: Some(self.current),
+            must_sync: true,
+            ack,
+        })
+    }
+
     /// Releases the batches up to `ack`, which the WAL has synced.
     pub fn synced(&mut self, ack: LogAck) -> Durable {
         assert!(ack.0 < self.next_ack, "the WAL acknowledged an unknown batch");
@@ -135,6 +157,10 @@ impl WalWrites {
         for batch in &mut self.in_flight {
             batch.ticks += 1;
         }
+        self.oldest_ticks()
+    }
+
+    pub fn oldest_ticks(&self) -> u32 {
         self.in_flight.front().map_or(0, |batch| batch.ticks)
     }
 

@@ -177,6 +177,10 @@ impl Node {
             | Effect::ReadLate(_)
             | Effect::LeaderChanged(..)
             | Effect::Elected(_)
+            | Effect::Report(_)
+            | Effect::CheckPaths
+            | Effect::Verdict(_)
+            | Effect::Transfer(_)
             | Effect::WakeAfter(_)
             | Effect::SendSnapshot(_) => {}
             Effect::BadMessage(from, problem) => panic!("{from}: {problem:?}"),

@@ -134,6 +134,7 @@ fn int_value(value: i32) -> u64 {
 
 fn wire_type(message: &Message) -> u64 {
     match message.r#type() {
+        _ if message.r#type == Some(super::NOTE) => int_value(super::NOTE),
         MessageType::MsgProp if message.term() != 0 => int_value(super::FENCED_PROPOSAL),
         kind => int_value(kind as i32),
     }

@@ -22,6 +22,8 @@ pub const SNAPSHOT_MESSAGE_LIMIT: u64 = 64 * 1024 * 1024;
 /// The wire type of a MsgProp that carries a term. A leader may restart as etcd or an earlier release while such a
 /// proposal is in flight. Those ignore an unknown type, but might forward a MsgProp to the leader of a later term.
 const FENCED_PROPOSAL: i32 = 102;
+/// The wire type of a note, whose content is in `context`.
+pub(crate) const NOTE: i32 = 103;
 
 /// Invalid input from a peer. The caller must close the connection.
 #[derive(Debug, thiserror::Error)]

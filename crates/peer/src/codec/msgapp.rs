@@ -50,7 +50,8 @@ impl MsgAppEncoder {
     pub fn put(&mut self, message: &Message, out: &mut BytesMut) {
         let continues = message.index() == self.position.index
             && message.log_term() == self.position.term
-            && message.term() == self.position.term;
+            && message.term() == self.position.term
+            && message.r#type != Some(super::NOTE);
         if continues {
             self.put_entries(message, out);
         } else {

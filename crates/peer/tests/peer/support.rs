@@ -171,6 +171,7 @@ impl PeerEndpoints for EchoEndpoints {
 /// Short intervals keep tests fast. The timeouts keep their defaults, to tolerate a busy machine.
 pub fn test_timing() -> Timing {
     Timing {
+        election: Duration::from_millis(400),
         redial: Duration::from_millis(10),
         link_heartbeat: Duration::from_millis(50),
         probe: Duration::from_millis(50),

@@ -7,45 +7,52 @@ use api::pb::health::{HealthCheckRequest, HealthCheckResponse, HealthListRespons
 use api::{Code, Status};
 use bytes::Bytes;
 use http2::Encoded;
+use member::fitness::Verdict;
 
 use super::decode;
 use super::streams::{Requests, Responses};
+use crate::node::Node;
 
 /// As in etcd, the only known service name is the empty one, which stands for the whole server.
 const SERVICES: [&str; 1] = [""];
 
-fn serving() -> HealthCheckResponse {
-    HealthCheckResponse {
-        status: ServingStatus::Serving as i32,
-    }
+fn status(node: &Node) -> HealthCheckResponse {
+    let status = match node.health_verdict() {
+        Verdict::Fit => ServingStatus::Serving,
+        _ => ServingStatus::NotServing,
+    };
+    HealthCheckResponse { status: status as i32 }
 }
 
-pub fn check(message: Bytes) -> Result<Encoded, Status> {
+pub fn check(node: &Node, message: Bytes) -> Result<Encoded, Status> {
     let request: HealthCheckRequest = decode(message)?;
     if !SERVICES.contains(&request.service.as_str()) {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(Encoded::message(&serving()))
+    Ok(Encoded::message(&status(node)))
 }
 
-pub fn list() -> Result<Encoded, Status> {
+pub fn list(node: &Node) -> Result<Encoded, Status> {
     let statuses: HashMap<String, HealthCheckResponse> =
-        SERVICES.iter().map(|name| ((*name).to_owned(), serving())).collect();
+        SERVICES.iter().map(|name| ((*name).to_owned(), status(node))).collect();
     Ok(Encoded::message(&HealthListResponse { statuses }))
 }
 
-/// Sends the status once and keeps the stream open. The status never changes.
-pub async fn watch(mut requests: Requests, responses: Responses) -> Result<(), Status> {
+/// Sends the status, and then each change.
+pub async fn watch(node: &Node, mut requests: Requests, responses: Responses) -> Result<(), Status> {
     let request: HealthCheckRequest = decode(requests.single().await?)?;
-    let known = SERVICES.contains(&request.service.as_str());
-    let status = if known {
-        ServingStatus::Serving
-    } else {
-        ServingStatus::ServiceUnknown
+    let current = || match SERVICES.contains(&request.service.as_str()) {
+        true => status(node),
+        false => HealthCheckResponse {
+            status: ServingStatus::ServiceUnknown as i32,
+        },
     };
-    responses
-        .send(Encoded::message(&HealthCheckResponse { status: status as i32 }))
-        .await?;
-    responses.closed().await;
-    Ok(())
+    loop {
+        let sent = current();
+        responses.send(Encoded::message(&sent)).await?;
+        tokio::select! {
+            () = responses.closed() => return Ok(()),
+            () = node.watch_fitness(|| (current() != sent).then_some(())) => {}
+        }
+    }
 }

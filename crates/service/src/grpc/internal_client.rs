@@ -41,7 +41,7 @@ impl InternalClient {
             .iter()
             .find(|entry| entry.method == method)
             .expect("every method is in the list");
-        let response = match dispatch(&self.node, entry, self.caller.clone(), request.encode_to_vec().into()) {
+        let response = match dispatch(&self.node, entry, self.caller.clone(), request.encode_to_vec().into(), false) {
             Reply::Ready(result) => result,
             Reply::Later(future) => future.await,
         };
@@ -64,6 +64,7 @@ impl InternalClient {
             self.caller.clone(),
             Requests::Gateway(incoming, None),
             Responses::Gateway(outgoing, None),
+            std::future::pending(),
         );
         tokio::spawn(serving);
         InternalWatch { responses }

@@ -21,7 +21,7 @@ use telemetry::metrics::RequestType;
 
 use super::streams::{Requests, Responses};
 use super::tracker::RequestTracker;
-use super::{Method, decode, reply_later, reply_now, to_transport};
+use super::{Method, decode, redirect, reply_later, reply_now, to_transport};
 use crate::auth::Caller;
 use crate::node::{Node, store_error};
 use crate::queues::{Client, Pool};
@@ -38,8 +38,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) const EXPORT_KEYS: u64 = 10_001;
 
 /// Handles Range. A short read that needs neither a read index nor a permission check completes without a future.
-pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes) -> Reply {
-    let request = match decode_range(message) {
+pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, message: Bytes, is_direct: bool) -> Reply {
+    let request = match decode_range(message.clone()) {
         Ok(request) => request,
         Err(status) => return reply_now(tracker, Err(status)),
     };
@@ -49,20 +49,24 @@ pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, mess
         return reply_now(tracker, result);
     }
     let node = node.clone();
-    reply_later(tracker, async move { range_async(node, &caller, request, tries_inline).await })
+    reply_later(tracker, async move {
+        if !request.serializable && is_direct {
+            node.read_index_unless(|| redirect::displaced_read(&node, &caller, &message))
+                .await?;
+        } else if !request.serializable {
+            node.read_index().await?;
+        }
+        range_async(node, &caller, request, tries_inline).await
+    })
 }
 
-/// Waits for a read index if necessary, and reads under a permission check. `is_known_large` means that an inline read
-/// was already tried.
+/// Reads under a permission check. `is_known_large` means that an inline read was already tried.
 async fn range_async(
     node: Arc<Node>,
     caller: &Caller,
     request: pb::RangeRequest,
     is_known_large: bool,
 ) -> Result<Encoded, Status> {
-    if !request.serializable {
-        node.read_index().await?;
-    }
     let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
     let read = || range_local(node.clone(), caller.client(), request.clone(), is_known_large);
     node.read_authorized(caller, check, read).await
@@ -188,6 +192,9 @@ pub async fn range_stream(
     responses: Responses,
 ) -> Result<(), Status> {
     let message = requests.single().await?;
+    if node.is_redirecting() {
+        redirect::admit(&node, &caller, Method::RangeStream, &message).await?;
+    }
     if let Some(tracer) = node.tracer() {
         tracer.trace_message(&caller, Method::RangeStream, &message);
     }
@@ -354,7 +361,7 @@ fn count_reads(node: &Node, request: &pb::TxnRequest, response: &pb::TxnResponse
 
 /// Whether every operation is a serializable range. A transaction with only comparisons has not asked for stale data,
 /// so it is linearizable.
-fn is_serializable(request: &pb::TxnRequest) -> bool {
+pub(super) fn is_serializable(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
         && ops.all(|op| matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable))

@@ -16,6 +16,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod membership;
+mod redirect;
 mod session;
 mod status;
 mod streams;
@@ -54,14 +55,30 @@ impl Services {
     /// Handles a unary call. The reply is ready immediately if the handler does not have to wait.
     fn handle_unary(&self, index: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[index];
+        if !self.node.is_redirecting() {
+            return self.serve_unary(entry, caller, message);
+        }
+        let services = self.clone();
+        Reply::later(async move {
+            redirect::admit(&services.node, &caller, entry.method, &message)
+                .await
+                .map_err(to_transport)?;
+            match services.serve_unary(entry, caller, message) {
+                Reply::Ready(result) => result,
+                Reply::Later(future) => future.await,
+            }
+        })
+    }
+
+    fn serve_unary(&self, entry: &'static Entry, caller: Caller, message: Bytes) -> Reply {
         if let Err(status) = self.precheck(entry, &caller, Some(&message)) {
             self.node.record_call(entry, &caller, &message, Some(&status), None);
             return Reply::Ready(Err(to_transport(status)));
         }
-        dispatch(&self.node, entry, caller, message)
+        dispatch(&self.node, entry, caller, message, true)
     }
 
-    /// Runs a streaming call until it ends, the leader that it requires is lost, or this member begins to stop.
+    /// Runs a streaming call until it ends, the leader that it requires is lost, or this member is unfit or stopping.
     fn handle_stream(
         &self,
         index: usize,
@@ -70,13 +87,17 @@ impl Services {
         responses: Responses,
     ) -> BoxFuture<Result<(), http2::Status>> {
         let entry = &METHODS[index];
-        let (node, method, prechecked) = (self.node.clone(), entry.method, self.precheck(entry, &caller, None));
+        let (services, method) = (self.clone(), entry.method);
         let needs_leader = caller.needs_leader();
         // A client cannot resume a RangeStream on another member, so it continues during the drain.
         let must_finish = entry.method == Method::RangeStream;
         Box::pin(async move {
-            prechecked.map_err(to_transport)?;
-            let mut traced = TracedStream::begin(&node, entry, &caller);
+            let node = &services.node;
+            if node.is_redirecting() && !must_finish {
+                redirect::admit_stream(node, &caller, method).await.map_err(to_transport)?;
+            }
+            services.precheck(entry, &caller, None).map_err(to_transport)?;
+            let mut traced = TracedStream::begin(node, entry, &caller);
             let running = serve_stream(node.clone(), caller, method, requests, responses);
             let result = tokio::select! {
                 result = running => result,
@@ -132,14 +153,18 @@ impl http2::Service for Services {
         )
     }
 
+    fn connect(&self, connection: &http2::Connection) -> Option<BoxFuture<BoxFuture<()>>> {
+        self.node.steps_aside().then(|| self.node.hold_connection(connection))
+    }
+
     fn observe(&self, method: MethodId, event: CallEvent) {
         count(self.node.metrics(), method as usize, event);
     }
 }
 
 /// Calls the handler of a unary method. The wrappers here require a user or root. Permissions on keys are checked by
-/// the handlers or at apply.
-fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: Bytes) -> Reply {
+/// the handlers or at apply. `is_direct` is false for one step of a larger call, which the client cannot repeat.
+fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: Bytes, is_direct: bool) -> Reply {
     let tracker = RequestTracker::new(node.clone(), entry, message.clone(), &caller);
     let own = || node.clone();
     let internal = |caller| InternalClient {
@@ -147,7 +172,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         caller,
     };
     match entry.method {
-        Method::Range => kv::range(node, tracker, caller, message),
+        Method::Range => kv::range(node, tracker, caller, message, is_direct),
         Method::Put => reply_later(tracker, kv::put(own(), caller, message)),
         Method::DeleteRange => reply_later(tracker, kv::delete_range(own(), caller, message)),
         Method::Txn => kv::txn(node, tracker, caller, message),
@@ -183,8 +208,8 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Traffic => reply_later(tracker, as_root(own(), caller, diagnostics::traffic(own(), message))),
         Method::Space => reply_later(tracker, as_root(own(), caller, diagnostics::space(own(), message))),
         Method::Quotas => reply_later(tracker, as_root(own(), caller, diagnostics::quotas(own(), message))),
-        Method::HealthCheck => reply_now(tracker, health::check(message)),
-        Method::HealthList => reply_now(tracker, health::list()),
+        Method::HealthCheck => reply_now(tracker, health::check(node, message)),
+        Method::HealthList => reply_now(tracker, health::list(node)),
         Method::Lock => reply_later(tracker, lock::lock(internal(caller), message)),
         Method::Unlock => reply_later(tracker, lock::unlock(internal(caller), message)),
         Method::Campaign => reply_later(tracker, election::campaign(internal(caller), message)),
@@ -250,11 +275,16 @@ async fn serve_stream(
     requests: Requests,
     responses: Responses,
 ) -> Result<(), Status> {
+    let (own_node, own_caller) = (node.clone(), caller.clone());
+    let displaced = redirect::displaced_stream(&own_node, &own_caller, method);
     match method {
-        Method::Watch => watch::serve(node, caller, requests, responses).await,
+        Method::Watch => watch::serve(node, caller, requests, responses, displaced).await,
         Method::LeaseKeepAlive => {
-            node.try_catch_up_for_jwt(&caller).await;
-            lease::keep_alive(node, caller, requests, responses).await
+            let renewing = async {
+                node.try_catch_up_for_jwt(&caller).await;
+                lease::keep_alive(node, caller, requests, responses).await
+            };
+            unless(displaced, renewing).await
         }
         Method::RangeStream => kv::range_stream(node, caller, requests, responses).await,
         Method::Snapshot => {
@@ -264,9 +294,22 @@ async fn serve_stream(
             permitted?;
             maintenance::snapshot(node, caller, requests, responses).await
         }
-        Method::HealthWatch => health::watch(requests, responses).await,
-        Method::Observe => election::observe(InternalClient { node, caller }, requests, responses).await,
+        Method::HealthWatch => health::watch(&node, requests, responses).await,
+        Method::Observe => {
+            unless(displaced, election::observe(InternalClient { node, caller }, requests, responses)).await
+        }
         _ => Err(Status::new(Code::Internal, "a unary method was called as a streaming one")),
+    }
+}
+
+/// Runs a stream, unless it has to end with another status first.
+async fn unless(
+    ended: impl Future<Output = Status>,
+    stream: impl Future<Output = Result<(), Status>>,
+) -> Result<(), Status> {
+    tokio::select! {
+        result = stream => result,
+        status = ended => Err(status),
     }
 }
 
@@ -296,7 +339,7 @@ fn reply_later(
 ) -> Reply {
     Reply::later(AuditedCall::scope(tracker.audited.take(), async move {
         let result = future.await;
-        if result.as_ref().is_err_and(|status| status.unprocessed) {
+        if result.as_ref().is_err_and(|status| status.unprocessed && status.is(Error::Stopped)) {
             // Waits for the drain to begin. Otherwise the client would retry on this member immediately, over another
             // connection.
             tracker.node().wait_leaving().await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::pb::etcdserverpb::watch_request::RequestUnion;
-use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
+use api::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
@@ -30,13 +30,15 @@ const MAX_BACKLOG: usize = 1024;
 /// Events of at least this average size are sent from their shared buffers, without a copy.
 const SHARED_EVENT_BYTES: usize = 4096;
 
-/// Serves a watch stream until the client cancels it or an error occurs.
+/// Serves a watch stream until the client cancels it or an error occurs. It ends with the status of `displaced`.
 pub async fn serve(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
     responses: Responses,
+    displaced: impl Future<Output = Status>,
 ) -> Result<(), Status> {
+    let (mut displaced, first_revision) = (std::pin::pin!(displaced), node.store().revision());
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
     let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
@@ -56,6 +58,16 @@ pub async fn serve(
             (blocked || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
         tokio::select! {
             biased;
+            status = &mut displaced => {
+                // The client resumes after its last event. For a quiet key, that revision may have been compacted.
+                if node.store().compact_revision() > first_revision {
+                    let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                    stream.handle(WatchRequest { request_union });
+                    sender.needs_poll = true;
+                    sender.send().await?;
+                }
+                return Err(status);
+            }
             request = requests.next(), if !half_closed && stream.backlog() < MAX_BACKLOG => match request {
                 Ok(Some(message)) => {
                     if let Some(tracer) = node.tracer() {

@@ -10,7 +10,7 @@ use member::cluster::Member;
 use member::lessor::call::RETRY_INTERVAL;
 use member::replicate::Input;
 use telemetry::log::{self, field};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::Node;
 use crate::queues::RaftCommand;
@@ -78,6 +78,7 @@ impl Node {
         if self.cluster().member(target).is_none_or(|member| member.is_learner) {
             return Err(Error::BadLeaderTransferee.into());
         }
+        self.raft.execute(RaftCommand::Input(Input::PinLeader(target)));
         if self.transfer(target, self.limits.request_timeout).await {
             return Ok(());
         }
@@ -126,15 +127,20 @@ impl Node {
         }
     }
 
-    /// If this member is the leader, transfers leadership to the voter that has been connected longest, if there is
-    /// one. It precedes a shutdown or this member's removal.
+    /// If this member is the leader, transfers leadership to the best other voter, if there is one. It precedes a
+    /// shutdown or this member's removal.
     pub async fn transfer_leadership(&self) {
         if self.progress().leader() != self.member_id().0 {
             return;
         }
-        let Some(target) = self.with_guards(|guards| guards.successor()) else {
-            return;
+        let target = if self.steps_aside() {
+            let (sender, successor) = oneshot::channel();
+            self.raft.execute(RaftCommand::Successor(sender));
+            successor.await.ok().flatten()
+        } else {
+            self.with_guards(|guards| guards.successor())
         };
+        let Some(target) = target else { return };
         if !self.transfer(target, self.limits.request_timeout).await {
             log::warn(
                 "leadership transfer failed",

@@ -14,6 +14,7 @@ mod members;
 mod propose;
 mod quotas;
 mod read;
+mod redirects;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -53,6 +54,8 @@ pub(crate) use members::to_pb;
 use propose::Proposals;
 pub(crate) use quotas::excess_action;
 use read::Reads;
+use redirects::Redirects;
+pub(crate) use redirects::unfit_error;
 
 /// Request limits and timeouts, from the flags.
 #[derive(Clone, Debug)]
@@ -130,6 +133,7 @@ pub struct Node {
     learner_limit: LearnerLimit,
     proposals: Proposals,
     reads: Reads,
+    redirects: Redirects,
     /// Compactions that are scheduled and not finished.
     compactions: watch::Sender<usize>,
     removed: Notify,
@@ -211,6 +215,7 @@ impl Node {
             },
             proposals: Proposals::default(),
             reads: Reads::default(),
+            redirects: Redirects::new(config.feature_gates.is_on("StepAside")),
             compactions: watch::Sender::default(),
             removed: Notify::new(),
             leaving: watch::Sender::default(),

@@ -2,6 +2,7 @@
 //! began.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use api::{Error, LeaseId, Status};
 use member::propose::Waiters;
@@ -41,21 +42,35 @@ impl Node {
 
     /// Waits until this member has applied every write that any member acknowledged before this call.
     pub async fn read_index(&self) -> Result<(), Status> {
-        self.await_read(RaftCommand::Read).await
+        self.await_read(RaftCommand::Read, std::future::pending).await
+    }
+
+    /// As [`Node::read_index`], but fails with the result of `abandon`. That starts only after an election timeout, so
+    /// it costs a timely read nothing.
+    pub(crate) async fn read_index_unless<F>(&self, abandon: impl FnOnce() -> F) -> Result<(), Status>
+    where
+        F: Future<Output = Status>,
+    {
+        self.await_read(RaftCommand::Read, abandon).await
     }
 
     /// As [`Node::read_index`], but a leader skips the wait for the apply if it has applied an entry of its own term,
     /// and no unapplied entry grants or revokes one of these leases.
     pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
-        self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases))).await
+        self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases)), std::future::pending)
+            .await
     }
 
-    async fn await_read(&self, command: impl FnOnce(ReadContext) -> RaftCommand) -> Result<(), Status> {
+    async fn await_read<F: Future<Output = Status>>(
+        &self,
+        command: impl FnOnce(ReadContext) -> RaftCommand,
+        abandon: impl FnOnce() -> F,
+    ) -> Result<(), Status> {
         if self.reads_are_local() {
             return Ok(());
         }
         let id = self.reads.next.fetch_add(1, Ordering::Relaxed);
-        let (waiter, receiver) = Waiter::new();
+        let (waiter, mut receiver) = Waiter::new();
         self.reads.waiters.register(id, waiter);
         let _guard = WaiterGuard {
             waiters: &self.reads.waiters,
@@ -66,7 +81,21 @@ impl Node {
             ],
         };
         self.raft.execute_batched(command(ReadContext(id)));
-        let result = self.wait_with_timeout(receiver).await;
+        let election = self.limits.election;
+        let result = match wait(&mut receiver, election).await {
+            Err(status) if status.is(Error::Timeout) => {
+                let rest = wait(&mut receiver, self.limits.request_timeout.saturating_sub(election));
+                Box::pin(async {
+                    tokio::select! {
+                        biased;
+                        result = rest => result,
+                        status = abandon() => Err(status),
+                    }
+                })
+                .await
+            }
+            result => result,
+        };
         if result.as_ref().is_err_and(|status| status.is(Error::Timeout)) {
             log::warn(
                 "timed out waiting for read index response (local node might have slow network)",
@@ -76,23 +105,23 @@ impl Node {
         result
     }
 
-    /// Waits up to the request timeout. A dropped sender means that the member is stopping.
-    async fn wait_with_timeout(&self, receiver: oneshot::Receiver<()>) -> Result<(), Status> {
-        match tokio::time::timeout(self.limits.request_timeout, receiver).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(Status::from(Error::Stopped).unprocessed()),
-            Err(_) => Err(Error::Timeout.into()),
-        }
-    }
-
     /// Waits until the WAL thread reaches a marker in its queue. Health checks use it, because reads still succeed
     /// while the WAL's disk hangs.
     ///
     /// # Errors
     /// `etcdserver: request timed out`
     pub async fn probe_wal(&self) -> Result<(), Status> {
-        let (sender, receiver) = oneshot::channel();
+        let (sender, mut receiver) = oneshot::channel();
         self.log.send(LogCommand::Probe(sender));
-        self.wait_with_timeout(receiver).await
+        wait(&mut receiver, self.limits.request_timeout).await
+    }
+}
+
+/// A dropped sender means that the member is stopping.
+async fn wait(receiver: &mut oneshot::Receiver<()>, timeout: Duration) -> Result<(), Status> {
+    match tokio::time::timeout(timeout, receiver).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err(Status::from(Error::Stopped).unprocessed()),
+        Err(_) => Err(Error::Timeout.into()),
     }
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::CLUSTER_ID;
+use super::relay::Relay;
 use super::renewals::Renewals;
 
 pub(super) const PROTOBUF: &str = "application/protobuf";
@@ -104,6 +105,7 @@ pub struct Peers {
     client: Arc<Client>,
     dialler: Arc<Dialler>,
     pub(super) renewals: Arc<Renewals>,
+    pub(crate) relay: Arc<Relay>,
     /// Each single lease call needs a connection, and so a file descriptor.
     lease_calls: Arc<Semaphore>,
 }
@@ -115,6 +117,7 @@ impl Peers {
             client: Arc::new(Client::new(dialler.clone())),
             dialler,
             renewals: Arc::default(),
+            relay: Arc::default(),
             lease_calls: Arc::new(Semaphore::new(host::lease_connections())),
         }
     }
@@ -240,7 +243,7 @@ impl Peers {
     async fn lease_request<A: Message + Default>(&self, url: &str, call: &Call, timeout: Duration) -> Forwarded<A> {
         let sending = Box::pin(async {
             let _slot = self.lease_calls.acquire().await;
-            self.request(url, call, timeout).await
+            self.request_or_relay(url, call, timeout).await
         });
         let response = match tokio::time::timeout(timeout, sending).await.unwrap_or(Err(CallError::TimedOut)) {
             Ok(response) => response,

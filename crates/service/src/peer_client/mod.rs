@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod identity;
+pub(crate) mod relay;
 pub(crate) mod renewals;
 
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};

@@ -84,7 +84,7 @@ impl Peers {
         while let Some(renewals) = self.renewals.next_batch(&url) {
             let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
             let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
-            let results = match self.request(&url, &call, timeout).await {
+            let results = match self.request_or_relay(&url, &call, timeout).await {
                 Err(error) => failed(error.to_string()),
                 Ok(response) if response.status == StatusCode::REQUEST_TIMEOUT => failed(response.text()),
                 Ok(response) => match decode(&response.body) {

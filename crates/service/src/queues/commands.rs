@@ -1,5 +1,6 @@
 //! The commands of the replicator, the WAL thread and the commit thread.
 
+use api::MemberId;
 use api::pb::raftpb::Message;
 use api::pb::walpb;
 use crossbeam_channel::Sender;
@@ -16,6 +17,8 @@ pub enum RaftCommand {
     Input(Input),
     /// Requests Raft's view of every member's progress.
     Status(oneshot::Sender<ReplicationStatus>),
+    /// Requests the best voter to take over from this leader.
+    Successor(oneshot::Sender<Option<MemberId>>),
 }
 
 /// A command for the WAL thread.

@@ -6,9 +6,9 @@ use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
+use member::fitness::Verdict;
 
-use crate::node::Node;
-use crate::node::storage_version;
+use crate::node::{Node, storage_version, unfit_error};
 
 /// Implements the gateway's `Pages` on a running [`Node`].
 pub struct MemberEndpoints {
@@ -48,6 +48,11 @@ impl StatusSource for MemberEndpoints {
         self.node.cluster().is_local_learner()
     }
 
+    fn unfitness(&self) -> Option<String> {
+        let cause = self.node.health_verdict().cause()?;
+        Some(format!("{}: {}", cause.name(), cause.description()))
+    }
+
     fn auth_enabled(&self) -> bool {
         self.node.auth().is_enabled()
     }
@@ -73,6 +78,9 @@ impl StatusSource for MemberEndpoints {
                         "database disk is stalled: a write has been pending for {} s",
                         age.as_secs()
                     ));
+                }
+                if let Verdict::Stalled(cause) = node.health_verdict() {
+                    return Err(unfit_error(cause).message.into_owned());
                 }
                 let reason = |status: Status| status.message.into_owned();
                 node.probe_wal().await.map_err(reason)?;

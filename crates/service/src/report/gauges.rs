@@ -50,6 +50,7 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.debugging_mvcc_total_put_size_in_bytes.set(node.store().put_bytes() as i64);
     metrics.debugging_auth_revision.set(node.auth().revision() as i64);
     refresh_alarms(metrics, node);
+    super::fitness::refresh(metrics, node);
     metrics.mvcc_db_open_read_transactions.set(node.backend().open_reads() as i64);
     metrics.mvcc_db_total_size_in_bytes.set(node.backend().size() as i64);
     metrics.mvcc_db_total_size_in_use_in_bytes.set(node.backend().size_in_use() as i64);

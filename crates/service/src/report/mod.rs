@@ -3,6 +3,7 @@
 pub mod applied;
 pub mod changes;
 mod endpoints;
+pub mod fitness;
 mod gauges;
 pub mod quotas;
 

@@ -8,6 +8,7 @@ use config::Config;
 use config::startup::Prepared;
 use member::bootstrap::{self, Note, OpenError};
 use member::cluster::Cluster;
+use member::fitness;
 use member::handles::Handles;
 use member::replicate::Replicator;
 use telemetry::log::{self, field};
@@ -53,6 +54,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let queues = Queues::new();
     let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
     report::register(node.metrics(), &node, &config.feature_gates);
+    report::fitness::register(node.metrics(), config);
     changes::log_recovered_members(&node, &node.cluster().members());
     let settings = settings(config, disk);
     let removal = Arc::new(RemovalMonitor::default());
@@ -98,6 +100,11 @@ fn build_node(
     if !config.feature_gates.is_on("FastFailover") {
         replicator.disable_fast_failover();
     }
+    replicator.enable_fitness(fitness::Settings {
+        steps_aside: config.feature_gates.is_on("StepAside"),
+        priority: config.leader_priority as u32,
+        delays: fitness::Delays::DEFAULT,
+    });
     http2::set_response_budget(host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize);
     log_notes(&opened.notes);
     log_start(opened.member_id, &opened.cluster);

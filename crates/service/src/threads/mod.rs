@@ -134,6 +134,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         heartbeats: Heartbeats::new(settings.tick),
         pipeline: recorder::Pipeline::default(),
         leader: MemberId(0),
+        verdict: member::fitness::Verdict::Fit,
     };
     let ticks = Tick {
         interval: settings.tick,

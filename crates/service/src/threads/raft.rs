@@ -11,8 +11,10 @@ use api::{MemberId, Term};
 use crossbeam_channel::Sender;
 use member::admission::Submission;
 use member::driver;
+use member::fitness::Verdict;
 use member::limits::READ_RETRY;
 use member::replicate::{Effect, Effects, Election, Input, Proposal, ProposalId, Replicator, WalRead};
+use prost::Message;
 use recorder::{Pipeline, Stage};
 use telemetry::log::{self, field};
 
@@ -20,7 +22,9 @@ use super::chores::Chore;
 use super::fatal;
 use super::heartbeats::Heartbeats;
 use crate::node::Node;
+use crate::peer_client::relay;
 use crate::queues::{CommitCommand, LogCommand, Machine, RaftCommand, Wakeups};
+use crate::report::fitness;
 
 /// The replicator, with the destinations of its effects.
 pub(crate) struct RaftMachine {
@@ -36,6 +40,7 @@ pub(crate) struct RaftMachine {
     pub(super) pipeline: Pipeline,
     /// The leader as of the last logged change.
     pub(super) leader: MemberId,
+    pub(super) verdict: Verdict,
 }
 
 impl Machine for RaftMachine {
@@ -61,6 +66,10 @@ impl Machine for RaftMachine {
                 RaftCommand::Input(input) => input,
                 RaftCommand::Status(sender) => {
                     let _ = sender.send(self.replicator.status());
+                    continue;
+                }
+                RaftCommand::Successor(sender) => {
+                    let _ = sender.send(self.replicator.successor());
                     continue;
                 }
             };
@@ -162,6 +171,16 @@ impl RaftMachine {
                 self.heartbeats.reset();
             }
             Effect::Elected(election) => report_election(&self.node, election),
+            Effect::Report(report) => {
+                let note = [&[relay::REPORT], &report.encode_to_vec()[..]].concat().into();
+                self.transport.iter().for_each(|transport| transport.broadcast_note(&note));
+            }
+            Effect::CheckPaths => self.transport.iter().for_each(peer::Transport::check_paths),
+            Effect::Verdict(verdict) => {
+                fitness::verdict_changed(&self.node, std::mem::replace(&mut self.verdict, verdict), verdict);
+                self.node.set_verdict(verdict);
+            }
+            Effect::Transfer(transfer) => fitness::transfer_started(&self.node, transfer),
             Effect::WakeAfter(delay) => self.node.raft().send_after(delay, RaftCommand::Input(Input::Wake)),
             Effect::Stop(reason) => fatal("this member cannot go on", &reason),
             Effect::Send(messages) => {

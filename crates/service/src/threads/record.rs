@@ -23,6 +23,7 @@ pub(super) fn start(node: Arc<Node>) -> Sender<()> {
                 return;
             }
             let now = node.now();
+            node.progress().note_scheduling_delay(now.saturating_sub(due));
             node.recorder().stages.observe(Stage::Scheduling, now.saturating_sub(due));
             if now >= interval_began + INTERVAL {
                 interval_began = now;

@@ -44,6 +44,7 @@ pub(super) enum Event {
     /// A removed member's grace period ends.
     Decommission(usize, u64),
     Fault,
+    GrayFault,
     /// A member is killed and restarted, right after it has voted or taken a snapshot.
     Restart(usize, u64),
     /// Partitions end, and full disks get free space.

@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Picks a random host or, half of the time, the leader if there is one.
-    fn pick_target(&mut self) -> usize {
+    pub(super) fn pick_target(&mut self) -> usize {
         let host = self.rng.below(self.hosts.len() as u64) as usize;
         let leads =
             |host: &super::host::Host| host.incarnation.as_ref().is_some_and(super::incarnation::Incarnation::leads);
@@ -251,7 +251,10 @@ impl Cluster {
         self.trace.mark(self.now, host, "is the target of a leadership transfer", [0; 4]);
         for other in 0..self.hosts.len() {
             self.with_member(other, None, |incarnation, out| match incarnation.leads() {
-                true => incarnation.step(Input::TransferLeader(member), out),
+                true => {
+                    incarnation.step(Input::PinLeader(member), out)?;
+                    incarnation.step(Input::TransferLeader(member), out)
+                }
                 false => Ok(()),
             });
         }

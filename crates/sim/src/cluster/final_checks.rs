@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 
+use member::fitness::Verdict;
+
 use super::Report;
 use super::incarnation::{Incarnation, Stop};
 use super::requests;
@@ -10,7 +12,7 @@ use super::run::Cluster;
 use crate::checkers::{Action, Key, KeyResponse, Seen, durable, linearizable, responses, revisions, watches};
 
 impl Cluster {
-    /// Whether every member is up, has applied the same entries and has served a write, all leases have expired, and no
+    /// Whether every member is up and fit, has applied the same entries and has served a write, all leases have expired, and no
     /// work is pending.
     pub(super) fn has_recovered(&self) -> bool {
         let running: Vec<&Incarnation> = self.hosts.iter().filter_map(|host| host.incarnation.as_ref()).collect();
@@ -29,7 +31,11 @@ impl Cluster {
         self.all_are_probed()
             && self.clients.is_idle()
             && running.iter().all(|incarnation| {
-                incarnation.is_idle() && incarnation.applied() == applied && incarnation.parts.lessor.is_empty()
+                let is_fit = incarnation.parts.progress.verdict() == Verdict::Fit;
+                is_fit
+                    && incarnation.is_idle()
+                    && incarnation.applied() == applied
+                    && incarnation.parts.lessor.is_empty()
             })
             && (self.has_rolled_back || applied == self.invariants.last_index())
     }
@@ -59,12 +65,13 @@ impl Cluster {
                     let (term, leader) = incarnation.leader();
                     text += &format!(
                         " m{number}: term {term}, leader {leader:x}, applied {} of {}, published {}, leases {}, \
-                         served {};",
+                         served {}, {:?};",
                         incarnation.applied(),
                         incarnation.parts.progress.committed().0,
                         incarnation.parts.duties.is_published(),
                         incarnation.parts.lessor.len(),
                         self.probed[number],
+                        incarnation.parts.progress.verdict(),
                     );
                 }
             }

@@ -10,6 +10,8 @@ use super::{Micros, SECOND};
 pub struct Network {
     members: usize,
     cut: Vec<bool>,
+    /// Per link, the size in bytes above which it loses messages.
+    max_bytes: Vec<u64>,
     /// Per link, the arrival time of the latest message. Used only if links preserve order.
     last_arrival: Vec<Micros>,
     delay: (Micros, Micros),
@@ -31,6 +33,7 @@ impl Network {
         Network {
             members: options.hosts(),
             cut: vec![false; links],
+            max_bytes: vec![u64::MAX; links],
             last_arrival: vec![0; links],
             delay: options.delay,
             loss_percent: options.loss_percent,
@@ -93,8 +96,17 @@ impl Network {
         self.cut[from * self.members + to] = true;
     }
 
-    /// Restores all cut links.
+    pub fn limit_size(&mut self, from: usize, to: usize, max_bytes: u64) {
+        self.max_bytes[from * self.members + to] = max_bytes;
+    }
+
+    pub fn is_too_large(&self, from: usize, to: usize, bytes: u64) -> bool {
+        bytes > self.max_bytes[from * self.members + to]
+    }
+
+    /// Restores all links that are cut or limited.
     pub fn heal(&mut self) {
+        self.max_bytes.fill(u64::MAX);
         self.cut.fill(false);
     }
 

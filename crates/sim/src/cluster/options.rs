@@ -2,6 +2,7 @@
 
 use member::maintenance::corruption::Kind;
 
+use super::gray::FitnessPolicy;
 use super::injected::InjectedBug;
 use super::policies::Policies;
 use super::rng::SimRng;
@@ -37,6 +38,8 @@ pub struct Settings {
     pub quota: Option<u64>,
     /// Every run delays some messages for seconds.
     pub long_delays: bool,
+    /// Every run has partial and one-way partitions, and links that lose large messages.
+    pub gray: bool,
     /// The parts to disable, from [`super::parts::PARTS`].
     pub without: Vec<&'static str>,
 }
@@ -136,6 +139,8 @@ pub struct Options {
     /// The mean time between faults; the maximum is twice that. 0 disables faults.
     pub fault_every: Micros,
     pub weights: Weights,
+    /// Single links break, or lose large messages.
+    pub has_gray_faults: bool,
     pub policies: Policies,
     /// How long a member stays down.
     pub down: (Micros, Micros),
@@ -197,6 +202,7 @@ impl Options {
             upgrade_from: (members > 1 && rng.one_in(8)).then(|| rng.between(2, 8) * SECOND),
             fault_every: rng.pick(&[0, 500_000, 1_000_000, 2_000_000, 4_000_000]),
             weights: Weights::random(rng),
+            has_gray_faults: settings.gray || seed % 4 == 2,
             down: rng.pick(&[(10_000, 300_000), (100_000, 3_000_000), (2_000_000, 6_000_000)]),
             policies: Policies::PLAIN,
             operations: Operations::None,
@@ -217,6 +223,9 @@ impl Options {
             options.late_permille = options.late_permille.max(5);
         }
         options.policies = Policies::random(members, rng);
+        if seed.is_multiple_of(3) {
+            options.policies.fitness = FitnessPolicy::Varied;
+        }
         if rng.one_in(3) || settings.long_delays {
             options.long_delay_permille = rng.pick(&[2, 10, 30]);
         }

@@ -1,15 +1,18 @@
 //! The parts of a run that `--without` can disable, and the shrinking of a failing run.
 
+use super::gray::FitnessPolicy;
 use super::options::{Operations, Options, Settings, Weights};
 use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// The parts that can be disabled. The broadest come first, because [`shrink`] tries them in this order.
-pub const PARTS: [&str; 44] = [
+pub const PARTS: [&str; 46] = [
     "faults",
     "operations",
     "policies",
     "fast-failover",
+    "fitness",
+    "gray",
     "idle",
     "early-snapshots",
     "slow-catch-up",
@@ -56,10 +59,12 @@ impl Options {
     pub(super) fn disable(&mut self, part: &str) {
         let weights = &mut self.weights;
         match part {
-            "faults" => (self.fault_every, *weights) = (0, Weights::default()),
+            "faults" => (self.fault_every, *weights, self.has_gray_faults) = (0, Weights::default(), false),
             "operations" => (self.operations, self.spares) = (Operations::None, 0),
             "policies" => self.policies = Policies::PLAIN,
             "fast-failover" => self.policies.fast_failover = FastFailover::None,
+            "fitness" => self.policies.fitness = FitnessPolicy::None,
+            "gray" => self.has_gray_faults = false,
             "haste" => self.think = (50_000, 400_000),
             "clients" => self.clients = 2,
             "loss" => self.loss_percent = 0,

@@ -22,7 +22,7 @@ impl Cluster {
         self.hosts[to].incarnation.as_ref().filter(|_| from != to && !is_cut && is_awake)
     }
 
-    fn latency(&mut self) -> Micros {
+    pub(super) fn latency(&mut self) -> Micros {
         self.rng.between(self.options.delay.0, self.options.delay.1)
     }
 

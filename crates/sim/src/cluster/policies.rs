@@ -10,6 +10,7 @@ use member::limits::{MAX_UNAPPLIED, REQUEST_TIMEOUT};
 use member::maintenance::compaction::Mode;
 use member::maintenance::corruption::Kind;
 
+use super::gray::FitnessPolicy;
 use super::rng::SimRng;
 
 /// Which members run with the feature gate `FastFailover`.
@@ -35,6 +36,7 @@ pub struct Policies {
     pub corruption_check: Option<Kind>,
     pub auto_defrag: bool,
     pub fast_failover: FastFailover,
+    pub fitness: FitnessPolicy,
 }
 
 impl Policies {
@@ -50,6 +52,7 @@ impl Policies {
         corruption_check: None,
         auto_defrag: false,
         fast_failover: FastFailover::All,
+        fitness: FitnessPolicy::Default,
     };
 
     pub fn gate(&self, config: &Config) -> WriteGate {
@@ -83,6 +86,7 @@ impl Policies {
                 1..=3 => FastFailover::Mixed,
                 _ => FastFailover::All,
             },
+            fitness: FitnessPolicy::Default,
         }
     }
 }

@@ -19,7 +19,8 @@ impl Cluster {
             m.index.unwrap_or(0),
             wire_len(m) << 8 | from as u64,
         ];
-        if self.network.is_cut(from, to) || self.hosts[to].incarnation.is_none() {
+        let is_lost = self.network.is_cut(from, to) || self.network.is_too_large(from, to, wire_len(m));
+        if is_lost || self.hosts[to].incarnation.is_none() {
             self.trace.line(self.now, to, "lost: {m} of term {}, index {}, from m{f}", numbers);
             return;
         }
@@ -115,6 +116,7 @@ impl Cluster {
     pub(super) fn deliver_image(&mut self, from: usize, incarnation: u64, to: usize, image: Image) {
         let peer = image.message.to.unwrap_or(0);
         let is_lost = self.network.is_cut(from, to)
+            || self.network.is_too_large(from, to, image.bytes.len() as u64)
             || self.member_hosts.get(&peer) != Some(&to)
             || self.hosts[to].incarnation.is_none();
         let mut received = false;

@@ -12,7 +12,7 @@ use super::cached::{BySuccess, Clients, RequestType, Requests};
 use super::grpc::Grpc;
 use super::process;
 use super::sample::{Collect, Metric};
-use super::value::{Counter, Family, Gauge, Histogram};
+use super::value::{Counter, Family, FloatGauge, Gauge, Histogram};
 
 /// Go's `ExponentialBuckets` with a factor of 2.
 const fn doubling<const N: usize>(first: f64) -> [f64; N] {
@@ -41,6 +41,7 @@ static ROUND_TRIP: [f64; 16] = doubling(0.0001);
 macro_rules! kind {
     (counter) => { Counter };
     (gauge) => { Gauge };
+    (float_gauge) => { FloatGauge };
     (histogram(& $bounds:ident)) => { Histogram };
     (counter(&[$($label:literal),*])) => { Family<Counter> };
     (gauge(&[$($label:literal),*])) => { Family<Gauge> };
@@ -51,6 +52,7 @@ macro_rules! kind {
 macro_rules! make {
     (counter) => { Counter::default() };
     (gauge) => { Gauge::default() };
+    (float_gauge) => { FloatGauge::default() };
     (histogram(& $bounds:ident)) => { Histogram::new(&$bounds) };
     (counter(&[$($label:literal),*])) => { Family::new(&[$($label),*], &[], |_| Counter::default()) };
     (gauge(&[$($label:literal),*])) => { Family::new(&[$($label),*], &[], |_| Gauge::default()) };
@@ -219,6 +221,8 @@ list! {
     election_duration_seconds: histogram(&["cause"], &FROM_1MS) = "quorate_election_duration_seconds", "The time from the cause of an election until this member knew the new leader.";
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
     hash_mismatches_total: counter = "quorate_hash_mismatches_total", "The total number of corruption checks in which this member, as the leader, found that members hold different data.";
+    leader_priority: gauge = "quorate_leader_priority", "This member's --leader-priority.";
+    leader_transfers_total: counter(&["cause"]) = "quorate_leader_transfers_total", "The total number of leadership transfers that this member started without a command.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
     prefix_quota_limit_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_limit_bytes", "A prefix quota's limit on the size of live keys plus values.";
@@ -227,10 +231,16 @@ list! {
     prefix_quota_used_keys: gauge(&["prefix"]) = "quorate_prefix_quota_used_keys", "The number of keys under a prefix with a quota.";
     prefix_quotas: gauge = "quorate_prefix_quotas", "The number of prefix quotas that this member has loaded.";
     prefix_quotas_unreadable: gauge = "quorate_prefix_quotas_unreadable", "1 if the key of the prefix quotas is unreadable, so that none is enforced.";
+    redirected_calls_total: counter = "quorate_redirected_calls_total", "The total number of calls and streams that this member sent elsewhere because it was unfit.";
+    replication_lag_seconds: float_gauge = "quorate_replication_lag_seconds", "This member has applied every write that was acknowledged more than this many seconds ago. +Inf until it has caught up after startup.";
     stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes.";
+    standby: gauge = "quorate_standby", "1 if this member runs with --standby.";
+    step_asides_total: counter(&["cause"]) = "quorate_step_asides_total", "The total number of times that this member became unfit and began to send its clients elsewhere.";
+    unfit: gauge(&["cause"]) = "quorate_unfit", "1 while this member is unfit to serve clients for this cause.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";
     write_retries_total: counter = "quorate_write_retries_total", "The total number of writes proposed again after a leader change, because their earlier attempt could never commit.";
     write_window_bytes: gauge = "quorate_write_window_bytes", "Bytes of writes that the measured drain rate allows between admission and apply.";
+    zone: gauge(&["zone"]) = "quorate_zone", "This member's --zone. The value is 1.";
     os_fd_limit: gauge = "os_fd_limit", "The file descriptor limit.";
     os_fd_used: gauge = "os_fd_used", "The number of used file descriptors.";
     promhttp_metric_handler_requests_in_flight: gauge = "promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.";

@@ -23,4 +23,4 @@ pub use list::Metrics;
 pub use process::RUNTIME_VERSION;
 pub use sample::{Metric, Sample, Type, Value};
 pub use text::{Format, render};
-pub use value::{Counter, Family, Gauge, Histogram};
+pub use value::{Counter, Family, FloatGauge, Gauge, Histogram};

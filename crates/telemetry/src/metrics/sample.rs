@@ -1,6 +1,6 @@
 //! Snapshots of metrics for a scrape, independent of the exposition format.
 
-use super::value::{Counter, Family, Gauge, Histogram};
+use super::value::{Counter, Family, FloatGauge, Gauge, Histogram};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
@@ -81,6 +81,13 @@ impl Read for Gauge {
     const KIND: Type = Type::Gauge;
     fn read(&self) -> Value {
         Value::Number(self.get() as f64)
+    }
+}
+
+impl Read for FloatGauge {
+    const KIND: Type = Type::Gauge;
+    fn read(&self) -> Value {
+        Value::Number(self.get())
     }
 }
 

@@ -42,6 +42,20 @@ impl Gauge {
     }
 }
 
+/// A gauge for fractions and infinity.
+#[derive(Debug, Default)]
+pub struct FloatGauge(AtomicU64);
+
+impl FloatGauge {
+    pub fn set(&self, value: f64) {
+        self.0.store(value.to_bits(), Relaxed);
+    }
+
+    pub fn get(&self) -> f64 {
+        f64::from_bits(self.0.load(Relaxed))
+    }
+}
+
 /// Counts observations in buckets with inclusive upper bounds.
 #[derive(Debug)]
 pub struct Histogram {

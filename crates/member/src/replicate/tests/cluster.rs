@@ -7,6 +7,7 @@ use super::*;
 
 mod departure;
 mod failover;
+mod fitness;
 mod lagging;
 mod overload;
 
@@ -34,6 +35,7 @@ struct TestCluster {
     purges: Vec<usize>,
     wakes: Vec<Option<Duration>>,
     elections: Vec<crate::replicate::Election>,
+    gray: fitness::Gray,
 }
 
 /// Member `id` of `count`, with an empty Raft log.
@@ -74,6 +76,7 @@ impl TestCluster {
             purges: vec![0; count],
             wakes: vec![None; count],
             elections: Vec::new(),
+            gray: fitness::Gray::default(),
         }
     }
 
@@ -120,13 +123,17 @@ impl TestCluster {
         if let Effect::Append(batch) = &effect {
             self.wals[at].extend_from_slice(&batch.entries);
         }
+        let Some(effect) = self.carry_out_gray(at, effect, inputs) else {
+            return;
+        };
         match effect {
             Effect::Append(batch) if batch.must_sync && !self.stalled[at] => {
                 inputs.push_back((at, Input::LogSynced(batch.ack)))
             }
             Effect::Apply(_) if self.not_applying[at] => {}
             Effect::Apply(entries) => {
-                let last = entries.last().unwrap().index;
+                let Committed { index: last, term, .. } = *entries.last().unwrap();
+                self.members[at].progress.set_applied(last, term, 0);
                 let (changes, requests): (Vec<_>, Vec<_>) =
                     entries.into_iter().partition(|entry| entry.kind == EntryKind::ConfChange);
                 let change =
@@ -138,7 +145,8 @@ impl TestCluster {
                 for message in messages {
                     let to = message.to.unwrap() as usize - 1;
                     self.sent.push(message.r#type());
-                    if self.lost == Some((to, message.r#type())) {
+                    let is_large = message.encoded_len() > 1000;
+                    if self.lost == Some((to, message.r#type())) || self.gray.loses(at, to, is_large) {
                         continue;
                     }
                     if !self.partitioned[at] && !self.partitioned[to] {

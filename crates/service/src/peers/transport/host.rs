@@ -71,6 +71,16 @@ impl Host for MemberHost {
         self.node.raft().send(RaftCommand::Input(Input::PeerGone(id)));
     }
 
+    fn note(&self, from: MemberId, note: Bytes) {
+        super::notes::receive(&self.node, from, note);
+    }
+
+    fn path_checked(&self, peer: MemberId, accepts_notes: bool) {
+        self.node
+            .raft()
+            .enqueue(RaftCommand::Input(Input::PathChecked(peer, accepts_notes)));
+    }
+
     fn unsent(&self, proposal: Message) {
         self.node.raft().send(RaftCommand::Input(Input::Unsent(Box::new(proposal))));
     }

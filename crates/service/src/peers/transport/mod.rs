@@ -7,6 +7,7 @@ mod host;
 mod listen;
 mod logger;
 mod metrics;
+mod notes;
 
 use std::io;
 use std::sync::Arc;
@@ -80,6 +81,7 @@ impl PeerTransport {
         );
         let raft = raft.map_err(io::Error::other)?;
         node.set_transport(Some(raft.clone()));
+        notes::connect_relay(&node);
         Ok(PeerTransport {
             node,
             raft,

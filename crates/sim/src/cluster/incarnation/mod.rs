@@ -40,6 +40,7 @@ use prost::Message;
 use world::DynDisk;
 
 use super::Micros;
+use super::gray::FitnessEffect;
 use super::injected::{self, InjectedBug};
 use super::policies::{FastFailover, Policies};
 use super::requests::Reply;
@@ -111,6 +112,7 @@ pub struct Output {
     pub sends: Vec<raftpb::Message>,
     /// Snapshots for followers that are too far behind.
     pub images: Vec<Image>,
+    pub fitness: Vec<FitnessEffect>,
     pub replies: Vec<(u64, Reply)>,
     pub work: Vec<(Work, Actor)>,
     /// The index, term and checksum of each entry that was passed to the applier.
@@ -176,6 +178,9 @@ pub struct Incarnation {
     maintenance: Maintenance,
     /// When the connection to each connected peer was established.
     pub links: BTreeMap<MemberId, Duration>,
+    pub sends_reports: bool,
+    /// When it last began a rate-limited leadership transfer.
+    pub transferred_at: Option<Duration>,
     pub detector: RemovalDetector,
     /// A peer has claimed that this member was removed.
     pub is_claimed_removed: bool,
@@ -230,6 +235,8 @@ impl Incarnation {
         if is_etcd {
             replicator.disable_fast_failover();
         }
+        let fitness = policies.fitness.settings(parts.member_id, number).filter(|_| !is_etcd);
+        fitness.into_iter().for_each(|settings| replicator.enable_fitness(settings));
         parts.lessor.set_checkpoint_interval(1);
         let unfinished = parts.unfinished_compaction.take();
         let base_index = parts.backend.consistent_index().0;
@@ -260,6 +267,8 @@ impl Incarnation {
             lease_calls: BTreeMap::new(),
             leadership: Leadership::default(),
             links: BTreeMap::new(),
+            sends_reports: fitness.is_some(),
+            transferred_at: None,
             detector: RemovalDetector::default(),
             is_claimed_removed: false,
             is_probing: false,
@@ -377,6 +386,10 @@ impl Incarnation {
                 out.reached.push("a leader was elected after a disconnect")
             }
             Effect::Elected(_) => {}
+            Effect::Report(report) => out.fitness.push(FitnessEffect::Report(report)),
+            Effect::CheckPaths => out.fitness.push(FitnessEffect::CheckPaths),
+            Effect::Verdict(verdict) => out.fitness.push(FitnessEffect::Verdict(verdict)),
+            Effect::Transfer(transfer) => out.fitness.push(FitnessEffect::Transfer(transfer)),
             Effect::WakeAfter(delay) => out
                 .work
                 .push((Work::Step(Input::Wake), Actor::Other(delay.as_micros() as Micros + 1))),

@@ -1,0 +1,88 @@
+//! What members report about their own fitness, and about their sites.
+
+use std::collections::BTreeMap;
+
+use compat::strconv::printable;
+
+use super::warning;
+use crate::Finding;
+use crate::cluster::{Cluster, Member};
+use crate::metrics::label;
+use crate::render::time;
+
+/// As in the alert `EtcdStandbyLagging`.
+const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
+
+/// The evidence and the advice for each cause of `quorate_unfit`.
+fn explain(cause: &str) -> (&'static str, &'static str) {
+    const NETWORK: &str = "Check the routes, firewalls and peer certificates between it and the other members.";
+    const MTU: &str =
+        "Check that large packets pass in both directions between it and the leader: ping -M do -s 1472 HOST.";
+    const DISK: &str = "Check its volume and the kernel log, and compare `iostat -x 1` with the other hosts.";
+    const CPU: &str = "Compare its CPU limit and its host's load with the other members'.";
+    match cause {
+        "no-quorum" => ("no leader confirms its reads", NETWORK),
+        "entries-lost" => ("the leader's entries do not reach it", MTU),
+        "writes-lost" => ("its writes do not reach the other members", MTU),
+        "wal-stalled" | "database-stalled" => ("a write to its disk does not complete", DISK),
+        "slow-disk" => ("its disk is far slower than the others'", DISK),
+        "slow-cpu" => ("it waits far longer for a CPU than the others", CPU),
+        "apply-stalled" | "lagging" => ("it is far behind in applying entries", CPU),
+        _ => ("see its log", "Search its log for \"this member is unfit\"."),
+    }
+}
+
+pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let (labels, _) = member.scrapes().last()?.each("quorate_unfit").find(|(_, value)| *value > 0.0)?;
+        let cause = label(labels, "cause")?;
+        let (reason, advice) = explain(cause);
+        let action = match member.last("etcd_server_feature_enabled name=StepAside") {
+            Some(0.0) => "keeps its clients, because StepAside is off",
+            _ => "sends its clients to other members",
+        };
+        Some(warning(
+            "member-unfit",
+            member,
+            &format!("It is unfit ({cause}: {reason}), and {action}."),
+            advice,
+        ))
+    };
+    // Without a leader, that is the finding.
+    cluster.responding().filter(|_| cluster.has_leader()).filter_map(describe).collect()
+}
+
+pub(super) fn lagging_standby(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let evidence = match member.last("quorate_replication_lag_seconds") {
+            Some(lag) if lag <= MAX_STANDBY_LAG_SECONDS => return None,
+            Some(lag) => format!("A failover to this standby would lose up to {} of writes.", time(lag)),
+            None => "This standby has not caught up since it started.".to_owned(),
+        };
+        Some(warning(
+            "standby-lagging",
+            member,
+            &evidence,
+            "Check the link between the sites, and the standby's disk.",
+        ))
+    };
+    let standbys = cluster.responding().filter(|member| member.last("quorate_standby") == Some(1.0));
+    standbys.filter_map(describe).collect()
+}
+
+/// Says which zones the working voters' quorum depends on. Empty unless all of them report a zone.
+pub(crate) fn zone_summary<'m, 'e: 'm>(working: impl Iterator<Item = &'m Member<'e>>, quorum: usize) -> String {
+    let mut zones = BTreeMap::<&str, usize>::new();
+    for member in working {
+        match member.scrapes().last().and_then(|scrape| scrape.label("quorate_zone", "zone")) {
+            None | Some("") => return String::new(),
+            Some(zone) => *zones.entry(zone).or_default() += 1,
+        }
+    }
+    let total: usize = zones.values().sum();
+    let needed = zones.iter().filter(|(_, voters)| total - **voters < quorum);
+    match needed.map(|(zone, _)| printable(zone)).collect::<Vec<_>>().join(" or ") {
+        needed if needed.is_empty() => " It survives the loss of any one zone.".to_owned(),
+        needed => format!(" The loss of zone {needed} would end the quorum."),
+    }
+}

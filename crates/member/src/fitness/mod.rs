@@ -1,0 +1,403 @@
+//! Whether this member is fit to serve clients, and which member should lead. `ARCHITECTURE.md` has the invariants.
+//!
+//! [`Fitness`] is one state machine, which the replicator steps at each tick. It measures this member's own progress
+//! (`progress`) and speed (`pace`), and exchanges a [`Report`] with every peer (`peers`). Its results are a [`Verdict`],
+//! by which [`redirect`] sends clients to other members, and leadership transfers (`placement`).
+//!
+//! Its clock counts ticks, so a member that was paused blames neither itself nor its peers for that time.
+
+mod pace;
+mod peers;
+mod placement;
+mod progress;
+pub mod redirect;
+mod report;
+mod verdict;
+
+use std::time::Duration;
+
+use api::MemberId;
+
+pub use placement::{Transfer, TransferCause};
+pub use report::Report;
+pub use verdict::{Cause, Verdict};
+
+use crate::replicate::PeerStatus;
+use pace::Pace;
+use peers::Peers;
+use placement::Placement;
+use progress::Probes;
+
+/// The priority of a member that sets none, or whose status is unknown.
+pub const DEFAULT_PRIORITY: u32 = 50;
+
+/// Reports and probes per election timeout.
+const ROUNDS_PER_ELECTION: u32 = 3;
+/// Without a sign of trouble, paths are checked once in this many election timeouts.
+const CALM_PATH_CHECK_ELECTIONS: u32 = 10;
+/// A member is stalled after two election timeouts without progress, plus this multiple of the cluster's jitter. On
+/// links that lose a tenth of their packets, TCP's backoff alone causes gaps of that length.
+const JITTER_FACTOR: u32 = 12;
+const MAX_PATIENCE_ELECTIONS: u32 = 15;
+/// The recovery time doubles with each relapse, at most this often.
+const MAX_RELAPSES: u32 = 4;
+/// After this many election timeouts of fitness, a stall is no relapse.
+const RELAPSE_ELECTIONS: u32 = 60;
+
+/// The settings of a member's [`Fitness`].
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The feature gate `StepAside`. Without it, only priorities move the leader.
+    pub steps_aside: bool,
+    /// `--leader-priority`.
+    pub priority: u32,
+    pub delays: Delays,
+}
+
+/// How long a condition must last before it has an effect. Short simulations scale these down.
+#[derive(Clone, Copy, Debug)]
+pub struct Delays {
+    /// Election timeouts for which a member must be far slower than a quorum.
+    pub slow: u32,
+    /// Election timeouts for which a stalled member must work again.
+    pub recovery: u32,
+    /// Election timeouts for which a member must work before its priority attracts leadership.
+    pub stable: u32,
+    /// The minimum time between two automatic transfers.
+    pub transfer_interval: Duration,
+    /// How long `move-leader` overrides priorities.
+    pub pin: Duration,
+}
+
+impl Delays {
+    pub const DEFAULT: Delays = Delays {
+        slow: 20,
+        recovery: 5,
+        stable: 20,
+        transfer_interval: Duration::from_secs(60),
+        pin: Duration::from_secs(600),
+    };
+}
+
+/// The replicator's state at a tick.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observation {
+    /// 0 if none is known.
+    pub leader: u64,
+    /// All members, including this one. Only a leader knows their progress.
+    pub members: Vec<PeerStatus>,
+    pub last_index: u64,
+    pub commit: u64,
+    pub applied: u64,
+    /// This member leads, has committed an entry of its term, and is not transferring leadership.
+    pub is_settled_leader: bool,
+    /// The age of the oldest WAL write in flight.
+    pub sync_wait: Duration,
+    /// The age of the oldest forwarded write that has not come back from the leader.
+    pub forward_wait: Duration,
+    /// How late the kernel last woke a thread.
+    pub scheduling_delay: Duration,
+}
+
+impl Observation {
+    fn voters(&self) -> impl Iterator<Item = u64> + Clone {
+        self.members.iter().filter(|member| !member.is_learner).map(|member| member.id.0)
+    }
+
+    fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+}
+
+/// What the replicator must do after a tick.
+#[derive(Debug, Default)]
+pub(crate) struct Actions {
+    /// Request a read index, and report it with [`Fitness::probe_confirmed`].
+    pub probe: bool,
+    /// Sync the WAL, to measure an idle disk.
+    pub sync: bool,
+    pub check_paths: bool,
+    /// For all peers. It must be sent before the transfer begins.
+    pub report: Option<Report>,
+    /// The new verdict, if it has changed.
+    pub verdict: Option<Verdict>,
+    pub transfer: Option<Transfer>,
+}
+
+/// The longest of this member's current waits.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    cause: Cause,
+    time: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct Fitness {
+    id: u64,
+    settings: Settings,
+    tick: Duration,
+    election: Duration,
+    /// The ticks so far, as a time.
+    clock: Duration,
+    next_round: Duration,
+    report: Report,
+    probes: Probes,
+    pace: Pace,
+    peers: Peers,
+    placement: Placement,
+    verdict: Verdict,
+    /// When a wait last reached an election timeout.
+    troubled_at: Duration,
+    /// Neither a disk nor the applier is stuck.
+    can_lead: bool,
+    paths_checked_at: Option<Duration>,
+    database_stalled_at: Option<Duration>,
+    /// When a write was last overdue: forwarded and not back, or appended as the leader and not committed.
+    write_overdue_at: Option<Duration>,
+    /// Writes are lost on the path to the leader. That holds until the path works, although no client sends any more.
+    loses_writes: bool,
+    /// The last stall: its cause, when it was last seen, and how many came shortly before it.
+    stall: Option<(Cause, Duration, u32)>,
+}
+
+impl Fitness {
+    /// `sequence` must exceed that of the reports of earlier incarnations.
+    pub fn new(id: MemberId, settings: Settings, tick: Duration, election_ticks: u32, sequence: u64) -> Fitness {
+        let election = tick * election_ticks;
+        Fitness {
+            id: id.0,
+            settings,
+            tick,
+            election,
+            clock: Duration::ZERO,
+            next_round: Duration::ZERO,
+            report: Report {
+                sequence,
+                ..Report::default()
+            },
+            probes: Probes::default(),
+            pace: Pace::new(tick, election, settings.delays.slow),
+            peers: Peers::new(id.0, election),
+            placement: Placement::default(),
+            verdict: Verdict::Fit,
+            troubled_at: Duration::ZERO,
+            can_lead: false,
+            paths_checked_at: None,
+            database_stalled_at: None,
+            write_overdue_at: None,
+            loses_writes: false,
+            stall: None,
+        }
+    }
+
+    pub fn steps_aside(&self) -> bool {
+        self.settings.steps_aside
+    }
+
+    pub fn probe_sent(&mut self, id: u64, now: Duration) {
+        self.probes.sent(id, self.clock, now);
+    }
+
+    /// Takes the response to a read index request, which need not be a probe's.
+    pub fn probe_confirmed(&mut self, context: &[u8], index: u64, now: Duration) {
+        self.probes.confirmed(context, index, self.clock, now);
+    }
+
+    /// Returns the last time at which the cluster had committed nothing beyond this applied index, if that is new.
+    pub fn applied(&mut self, index: u64) -> Option<Duration> {
+        self.probes.applied(index, self.clock)
+    }
+
+    pub fn synced(&mut self, took: Duration) {
+        self.pace.synced(took);
+    }
+
+    pub fn database_stalled(&mut self) {
+        self.database_stalled_at = Some(self.clock);
+    }
+
+    pub fn receive(&mut self, from: MemberId, report: Report) {
+        self.placement.adopt(&report.transfers);
+        self.peers.receive(from.0, report, self.clock);
+    }
+
+    pub fn path_checked(&mut self, peer: MemberId, sends_reports: bool) {
+        self.peers.path_checked(peer.0, sends_reports);
+    }
+
+    pub fn peer_gone(&mut self, peer: MemberId) {
+        self.peers.gone(peer.0);
+    }
+
+    /// Whether so many voters have exited that no member can have a quorum.
+    pub fn is_quorum_gone(&self, seen: &Observation) -> bool {
+        seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum()
+    }
+
+    pub fn tick(&mut self, seen: &Observation) -> Actions {
+        self.clock += self.tick;
+        self.peers.tick(seen, self.clock);
+        self.placement.tick(seen, self.id, self.clock, self.tick);
+        if seen.members.len() < 2 {
+            self.probes = Probes::default();
+        }
+        let wait = self.longest_wait(seen);
+        if wait.time >= self.election || !self.probes.has_completed() {
+            self.troubled_at = self.clock;
+        }
+        let speeds = seen.voters().filter_map(|id| self.peers.fresh(id)).map(|report| report.speed);
+        let sync = self.pace.tick(seen, self.probes.lag(self.clock), speeds);
+        let before = self.verdict;
+        self.verdict = self.judge(seen, wait);
+        let transfer = self.place(seen);
+        let is_worried = wait.time >= self.election / 2 || self.peers.hears_unreached();
+        let check_paths = self.is_path_check_due(is_worried);
+        let is_round = seen.members.len() > 1 && (self.clock >= self.next_round || transfer.is_some());
+        if is_round {
+            self.next_round =
+                self.clock + self.tick * (self.election.div_duration_f64(self.tick) as u32 / ROUNDS_PER_ELECTION);
+        }
+        Actions {
+            probe: is_round,
+            sync,
+            check_paths,
+            report: is_round.then(|| self.report(seen, wait, is_worried)),
+            verdict: (self.verdict != before).then_some(self.verdict),
+            transfer,
+        }
+    }
+
+    fn is_recent(&self, at: Option<Duration>, elections: u32) -> bool {
+        at.is_some_and(|at| self.clock <= at + elections * self.election)
+    }
+
+    fn longest_wait(&mut self, seen: &Observation) -> Wait {
+        let commit_wait = self.placement.commit_wait(self.clock);
+        if seen.forward_wait.max(commit_wait) >= self.election / 2 {
+            self.write_overdue_at = Some(self.clock);
+        }
+        // A failed path check alone is no stall: open streams outlive an expired certificate, for example.
+        let unreached = self.peers.unreached_for(seen.leader);
+        if seen.leader != 0 {
+            self.loses_writes = unreached.is_some() && (self.loses_writes || self.is_recent(self.write_overdue_at, 3));
+        }
+        let write_wait = unreached
+            .filter(|_| self.loses_writes)
+            .map_or(Duration::ZERO, |time| time + self.election);
+        // The driver repeats its notice twice a second.
+        let database_wait = match self.database_stalled_at {
+            Some(at) if self.clock <= at + self.tick.max(Duration::from_secs(1)) => Duration::MAX,
+            _ => Duration::ZERO,
+        };
+        let apply_wait = self.probes.apply_wait(self.clock);
+        let has_entries = seen.commit > seen.applied;
+        let is_stuck = seen.sync_wait.max(database_wait) >= self.election || has_entries && apply_wait >= self.election;
+        self.can_lead = self.probes.has_completed() && !is_stuck;
+        // Causes come before their effects.
+        let waits = [
+            (Cause::WalStalled, seen.sync_wait),
+            (Cause::WritesLost, write_wait.max(commit_wait)),
+            (Cause::NoQuorum, self.probes.confirm_wait(self.clock)),
+            (if has_entries { Cause::ApplyStalled } else { Cause::EntriesLost }, apply_wait),
+            (Cause::DatabaseStalled, database_wait),
+        ];
+        let time = waits.iter().map(|(_, time)| *time).max().unwrap_or_default();
+        let first = waits.iter().find(|(_, wait)| *wait >= time.min(self.election));
+        let cause = first.map_or(Cause::NoQuorum, |(cause, _)| *cause);
+        Wait { cause, time }
+    }
+
+    /// How long a wait may last before it is a stall. The other members' jitter sets it, so that a network that is bad
+    /// for all lengthens it, and one that is bad for this member alone does not.
+    fn patience(&self) -> Duration {
+        let jitter = self.peers.median_jitter().unwrap_or_else(|| self.probes.jitter());
+        (2 * self.election + jitter.saturating_mul(JITTER_FACTOR)).min(MAX_PATIENCE_ELECTIONS * self.election)
+    }
+
+    fn calm(&self) -> Duration {
+        self.clock - self.troubled_at
+    }
+
+    /// Whether a quorum without this member may have worked for clearly longer than this member has. A voter that is
+    /// not heard may be working.
+    fn others_may_serve(&self, seen: &Observation) -> bool {
+        let works = |id: &u64| {
+            self.peers
+                .fresh(*id)
+                .is_none_or(|report| report.calm() >= self.calm() + self.election)
+        };
+        seen.voters().filter(|id| *id != self.id).filter(works).count() >= seen.quorum()
+    }
+
+    fn judge(&mut self, seen: &Observation, wait: Wait) -> Verdict {
+        let was_fit = self.verdict == Verdict::Fit;
+        let is_alone_with_it = self.probes.has_completed() && self.others_may_serve(seen);
+        if is_alone_with_it && wait.time >= if was_fit { self.patience() } else { self.election } {
+            let relapses = match self.stall {
+                Some((_, _, relapses)) if !was_fit => relapses,
+                Some((_, at, relapses)) if self.is_recent(Some(at + self.recovery(relapses)), RELAPSE_ELECTIONS) => {
+                    MAX_RELAPSES.min(relapses + 1)
+                }
+                _ => 0,
+            };
+            self.stall = Some((wait.cause, self.clock, relapses));
+            // Until the applier has to wait for the database, the member still serves.
+            return match wait.cause {
+                Cause::DatabaseStalled => Verdict::Degraded(wait.cause),
+                cause => Verdict::Stalled(cause),
+            };
+        }
+        let recovering = self
+            .stall
+            .filter(|(_, at, relapses)| !was_fit && is_alone_with_it && self.clock < *at + self.recovery(*relapses));
+        let cause = self.pace.slowness().or(recovering.map(|(cause, ..)| cause));
+        cause.map_or(Verdict::Fit, Verdict::Degraded)
+    }
+
+    fn recovery(&self, relapses: u32) -> Duration {
+        self.election * (self.settings.delays.recovery << relapses)
+    }
+
+    /// Path checks cost a connection and 20 KB each, so they are frequent only while some member suspects a fault.
+    fn is_path_check_due(&mut self, is_worried: bool) -> bool {
+        let interval = if is_worried || self.peers.is_any_worried() {
+            self.election / 2
+        } else {
+            CALM_PATH_CHECK_ELECTIONS * self.election
+        };
+        let is_due = !self.peers.is_empty() && self.paths_checked_at.is_none_or(|at| self.clock >= at + interval);
+        if is_due {
+            self.paths_checked_at = Some(self.clock);
+            self.peers.checks_started();
+        }
+        is_due
+    }
+
+    fn report(&mut self, seen: &Observation, wait: Wait, is_worried: bool) -> Report {
+        self.report = Report {
+            sequence: self.report.sequence + 1,
+            priority: self.settings.priority,
+            election_us: report::micros(self.election),
+            is_fit: self.verdict == Verdict::Fit,
+            can_lead: self.can_lead,
+            is_slow: self.pace.slowness().is_some(),
+            is_waiting: wait.time >= self.election,
+            is_worried,
+            calm_us: report::micros(self.calm()),
+            jitter_us: report::micros(self.probes.jitter()),
+            speed: self.pace.speed(),
+            last_index: seen.last_index,
+            hears: self.peers.heard().collect(),
+            checked: self.peers.checked().collect(),
+            reaches: self.peers.reached().collect(),
+            transfers: self.placement.transfers(),
+        };
+        self.report.clone()
+    }
+
+    /// The last report again, with the current record of transfers. `None` before the first one.
+    pub fn repeat_report(&mut self) -> Option<Report> {
+        (self.report.sequence, self.report.transfers) = (self.report.sequence + 1, self.placement.transfers());
+        (self.report.election_us > 0).then(|| self.report.clone())
+    }
+}

@@ -1,0 +1,111 @@
+//! Detects that this member is persistently far slower than a quorum of the others.
+
+use std::time::Duration;
+
+use super::report::{Speed, micros};
+use super::{Cause, Observation};
+
+/// A delay is far longer than another if it is this multiple of it, and longer by a margin.
+const SLOWER_FACTOR: u64 = 4;
+/// The margin for the disk and the CPU, in tenths of a heartbeat interval.
+const MARGIN_TENTHS: u32 = 3;
+
+#[derive(Debug, Default)]
+struct Mean {
+    sum: Duration,
+    count: u32,
+}
+
+impl Mean {
+    fn add(&mut self, sample: Duration) {
+        (self.sum, self.count) = (self.sum.saturating_add(sample), self.count + 1);
+    }
+
+    fn take(&mut self) -> Option<u64> {
+        let Mean { sum, count } = std::mem::take(self);
+        sum.checked_div(count).map(micros)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Pace {
+    tick: Duration,
+    /// The length of a period.
+    election: Duration,
+    slow_periods: u32,
+    elapsed: Duration,
+    syncs: Mean,
+    scheduling: Mean,
+    speed: Speed,
+    /// Rises by one in a slow period, and falls by two in any other.
+    score: u32,
+    slowness: Option<Cause>,
+}
+
+impl Pace {
+    pub fn new(tick: Duration, election: Duration, slow_periods: u32) -> Pace {
+        Pace {
+            tick,
+            election,
+            slow_periods,
+            elapsed: Duration::ZERO,
+            syncs: Mean::default(),
+            scheduling: Mean::default(),
+            speed: Speed::default(),
+            score: 0,
+            slowness: None,
+        }
+    }
+
+    pub fn speed(&self) -> Speed {
+        self.speed
+    }
+
+    pub fn slowness(&self) -> Option<Cause> {
+        self.slowness
+    }
+
+    pub fn synced(&mut self, took: Duration) {
+        self.syncs.add(took);
+    }
+
+    /// `others` are the speeds of the other voters that are heard. Returns whether to sync the WAL: a suspect disk needs
+    /// a measurement in each period, also without writes.
+    pub fn tick(&mut self, seen: &Observation, lag: Duration, others: impl Iterator<Item = Speed> + Clone) -> bool {
+        self.scheduling.add(seen.scheduling_delay);
+        self.elapsed += self.tick;
+        if self.elapsed < self.election {
+            return false;
+        }
+        self.elapsed = Duration::ZERO;
+        self.speed = Speed {
+            sync_us: self.syncs.take().unwrap_or(self.speed.sync_us),
+            scheduling_us: self.scheduling.take().unwrap_or_default(),
+            lag_us: micros(lag),
+        };
+        let is_slower = |delay: fn(&Speed) -> u64, margin: Duration| {
+            let own = delay(&self.speed);
+            let is_faster = |other: &Speed| delay(other) <= own / SLOWER_FACTOR && own - delay(other) >= micros(margin);
+            others.clone().filter(is_faster).count() >= seen.quorum()
+        };
+        let margin = self.tick * MARGIN_TENTHS / 10;
+        // Under overload, the queue forms at the slowest member, however small the difference. So lag needs a wide margin.
+        let cause = [
+            (Cause::SlowCpu, is_slower(|speed| speed.scheduling_us, margin)),
+            (Cause::SlowDisk, is_slower(|speed| speed.sync_us, margin)),
+            (Cause::Lagging, is_slower(|speed| speed.lag_us, self.election)),
+        ];
+        let is_disk_suspect = cause[1].1;
+        let cause = cause.into_iter().find_map(|(cause, is_slower)| is_slower.then_some(cause));
+        self.score = match cause {
+            Some(_) => self.slow_periods.min(self.score + 1),
+            None => self.score.saturating_sub(2),
+        };
+        self.slowness = match self.score {
+            0 => None,
+            score if score == self.slow_periods => cause,
+            _ => self.slowness,
+        };
+        is_disk_suspect || self.slowness == Some(Cause::SlowDisk)
+    }
+}

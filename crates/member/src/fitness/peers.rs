@@ -1,0 +1,155 @@
+//! What this member knows of each peer: its last report, and whether the path to it carries large packets.
+//!
+//! Reports are small, so they pass where entries do not. A *path check* sends more than a jumbo frame in each direction
+//! over a new connection. One end's check is enough, because a firewall may let only one end connect.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Observation, Report};
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// `None` while its status is unknown, as for etcd.
+    report: Option<Report>,
+    heard_at: Duration,
+    /// When the oldest path check since the last successful one began.
+    checking_since: Option<Duration>,
+    is_checked: bool,
+    unreached_since: Option<Duration>,
+    /// Its process has exited.
+    is_gone: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Peers {
+    own_id: u64,
+    election: Duration,
+    clock: Duration,
+    peers: BTreeMap<u64, Peer>,
+}
+
+impl Peers {
+    pub fn new(own_id: u64, election: Duration) -> Peers {
+        Peers {
+            own_id,
+            election,
+            clock: Duration::ZERO,
+            peers: BTreeMap::new(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.peers.is_empty()
+    }
+
+    pub fn tick(&mut self, seen: &Observation, clock: Duration) {
+        self.clock = clock;
+        self.peers.retain(|id, _| seen.members.iter().any(|member| member.id.0 == *id));
+        for id in seen.members.iter().map(|member| member.id.0) {
+            if id == self.own_id {
+                continue;
+            }
+            let peer = self.peers.entry(id).or_default();
+            peer.is_checked &= peer.checking_since.is_none_or(|since| clock < since + self.election);
+            let is_reached = self.reaches(id);
+            let peer = self.peers.entry(id).or_default();
+            peer.unreached_since = (!is_reached).then(|| peer.unreached_since.unwrap_or(clock));
+        }
+    }
+
+    pub fn receive(&mut self, from: u64, report: Report, clock: Duration) {
+        // Once the last report is stale, any is accepted: the sender may have restarted with an earlier wall clock.
+        let is_old = self.fresh(from).is_some_and(|last| last.sequence >= report.sequence);
+        if let Some(peer) = self.peers.get_mut(&from).filter(|_| !is_old) {
+            (peer.report, peer.heard_at, peer.is_gone) = (Some(report), clock, false);
+        }
+    }
+
+    pub fn checks_started(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.checking_since.get_or_insert(self.clock);
+        }
+    }
+
+    pub fn path_checked(&mut self, id: u64, sends_reports: bool) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        (peer.checking_since, peer.is_checked, peer.is_gone) = (None, true, false);
+        if !sends_reports {
+            // It may have been rolled back to etcd.
+            peer.report = None;
+        }
+    }
+
+    pub fn gone(&mut self, id: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            (peer.is_gone, peer.is_checked) = (true, false);
+        }
+    }
+
+    pub fn is_gone(&self, id: u64) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_gone)
+    }
+
+    /// The peer's last report, however old.
+    pub fn last(&self, id: u64) -> Option<&Report> {
+        self.peers.get(&id)?.report.as_ref()
+    }
+
+    /// The peer's last report, if it is at most an election timeout old. The peer's timeout may be longer than ours.
+    pub fn fresh(&self, id: u64) -> Option<&Report> {
+        let peer = self.peers.get(&id).filter(|peer| !peer.is_gone)?;
+        let age = self.clock.saturating_sub(peer.heard_at);
+        peer.report.as_ref().filter(|report| age <= self.election.max(report.election()))
+    }
+
+    /// The fresh report of a peer that also hears this member.
+    pub fn in_contact(&self, id: u64) -> Option<&Report> {
+        self.fresh(id).filter(|report| report.hears.contains(&self.own_id))
+    }
+
+    /// Whether messages of any size pass in both directions.
+    pub fn reaches(&self, id: u64) -> bool {
+        let Some(peer) = self.peers.get(&id) else { return false };
+        match peer.report {
+            None => peer.is_checked,
+            Some(_) => self
+                .in_contact(id)
+                .is_some_and(|report| peer.is_checked || report.checked.contains(&self.own_id)),
+        }
+    }
+
+    /// For how long a peer of known status has not been reached.
+    pub fn unreached_for(&self, id: u64) -> Option<Duration> {
+        let peer = self.peers.get(&id).filter(|peer| peer.report.is_some())?;
+        Some(self.clock - peer.unreached_since?)
+    }
+
+    pub fn hears_unreached(&self) -> bool {
+        self.peers.keys().any(|id| self.in_contact(*id).is_some() && !self.reaches(*id))
+    }
+
+    pub fn is_any_worried(&self) -> bool {
+        self.peers.keys().filter_map(|id| self.fresh(*id)).any(|report| report.is_worried)
+    }
+
+    /// Of two, the higher one.
+    pub fn median_jitter(&self) -> Option<Duration> {
+        let present = self.peers.values().filter(|peer| !peer.is_gone);
+        let mut jitters: Vec<u64> = present.filter_map(|peer| Some(peer.report.as_ref()?.jitter_us)).collect();
+        jitters.sort_unstable();
+        jitters.get(jitters.len() / 2).copied().map(Duration::from_micros)
+    }
+
+    pub fn heard(&self) -> impl Iterator<Item = u64> {
+        self.peers.keys().copied().filter(|id| self.fresh(*id).is_some())
+    }
+
+    pub fn checked(&self) -> impl Iterator<Item = u64> {
+        self.peers.iter().filter(|(_, peer)| peer.is_checked).map(|(id, _)| *id)
+    }
+
+    pub fn reached(&self) -> impl Iterator<Item = u64> {
+        self.peers.keys().copied().filter(|id| self.reaches(*id))
+    }
+}

@@ -1,0 +1,156 @@
+use super::*;
+use crate::fitness::Cause;
+
+const STALLED: Verdict = Verdict::Stalled(Cause::NoQuorum);
+const DEGRADED: Verdict = Verdict::Degraded(Cause::SlowDisk);
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+fn connection(id: u64) -> Connection {
+    Connection { client: 7, id }
+}
+
+/// A call of grpc-go that began at this time, with a timeout of 3 s.
+fn call(digest: u64, began: u64) -> Call {
+    Call {
+        digest,
+        deadline: Some(ms(began + 3000)),
+        can_be_held: true,
+        is_retried: true,
+    }
+}
+
+/// Has refused `call(1, 0)` on connection 1 at time 0, and holds connection 2 from time 1 to 101.
+fn checking(verdict: Verdict) -> Redirector {
+    let mut redirector = Redirector::default();
+    redirector.set_verdict(verdict);
+    assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::Refuse);
+    assert_eq!(redirector.connect(ms(1), connection(2)).map(|hold| hold.delay), Some(CHECK_HOLD));
+    redirector
+}
+
+#[test]
+fn a_client_whose_call_returns_stays() {
+    for verdict in [STALLED, DEGRADED] {
+        let mut redirector = checking(verdict);
+        let queued = call(2, 50);
+        assert_eq!(redirector.call(ms(102), connection(2), queued), Decision::WaitUntil(ms(301)));
+        assert_eq!(redirector.call(ms(103), connection(2), call(1, 2)), Decision::Serve);
+        assert_eq!(redirector.reconsider(ms(104), connection(2), queued), Decision::Serve);
+        assert!(!redirector.expire(ms(301), connection(2)));
+        assert_eq!(redirector.call(ms(9000), connection(2), call(3, 9000)), Decision::Serve);
+        let later = if verdict == STALLED { Decision::Refuse } else { Decision::Serve };
+        assert_eq!(redirector.call(ms(60_000), connection(2), call(4, 60_000)), later);
+    }
+}
+
+#[test]
+fn a_distant_client_whose_call_returns_after_the_goaway_stays() {
+    let mut redirector = checking(DEGRADED);
+    assert!(redirector.expire(ms(301), connection(2)));
+    assert_eq!(redirector.call(ms(400), connection(2), call(1, 0)), Decision::Serve);
+    redirector.close(connection(2));
+    assert_eq!(redirector.connect(ms(700), connection(3)), None);
+    assert_eq!(redirector.call(ms(900), connection(3), call(2, 900)), Decision::Serve);
+}
+
+#[test]
+fn a_client_with_another_endpoint_is_held_ever_longer() {
+    let mut redirector = checking(STALLED);
+    let (mut now, mut holds) = (ms(301), Vec::new());
+    for id in 3..8 {
+        assert!(redirector.expire(now, connection(id - 1)));
+        redirector.close(connection(id - 1));
+        let hold = redirector.connect(now, connection(id)).expect("a hold");
+        holds.push(hold.delay.as_millis());
+        now += hold.delay + hold.window;
+    }
+    assert_eq!(holds, [400, 1600, 6400, 15_000, 15_000]);
+}
+
+#[test]
+fn a_parked_client_that_was_waiting_is_checked_again() {
+    let mut redirector = checking(STALLED);
+    redirector.expire(ms(301), connection(2));
+    redirector.connect(ms(302), connection(3));
+    assert_eq!(redirector.call(ms(730), connection(3), call(2, 400)), Decision::Refuse);
+    assert_eq!(redirector.connect(ms(731), connection(4)).map(|hold| hold.delay), Some(CHECK_HOLD));
+    assert_eq!(redirector.call(ms(832), connection(4), call(2, 400)), Decision::Serve);
+}
+
+#[test]
+fn a_parked_client_that_reads_locally_is_released() {
+    let mut redirector = checking(STALLED);
+    redirector.expire(ms(301), connection(2));
+    redirector.connect(ms(302), connection(3));
+    redirector.serve(connection(3));
+    redirector.expire(ms(727), connection(3));
+    assert_eq!(redirector.connect(ms(728), connection(4)), None);
+}
+
+#[test]
+fn an_equal_call_is_not_taken_for_a_retry() {
+    let mut redirector = checking(STALLED);
+    assert_eq!(
+        redirector.call(ms(2), connection(9), call(1, 2)),
+        Decision::Refuse,
+        "an older connection"
+    );
+    assert_ne!(
+        redirector.call(ms(110), connection(2), call(1, 110)),
+        Decision::Serve,
+        "a later deadline"
+    );
+}
+
+#[test]
+fn only_a_connection_that_follows_a_goaway_is_held() {
+    let mut redirector = checking(STALLED);
+    assert_eq!(redirector.connect(ms(2), connection(3)), None, "one for each GOAWAY");
+    redirector.expire(ms(301), connection(2));
+    assert_eq!(redirector.connect(ms(302), Connection { client: 8, id: 4 }), None, "another client");
+    assert_eq!(redirector.connect(ms(1400), connection(5)), None, "too late");
+}
+
+#[test]
+fn a_degraded_member_serves_calls_that_might_not_be_retried() {
+    for (can_be_held, is_retried) in [(false, true), (true, false)] {
+        let call = Call {
+            can_be_held,
+            is_retried,
+            ..call(1, 0)
+        };
+        for (verdict, decision) in [
+            (DEGRADED, Decision::Serve),
+            (STALLED, Decision::Refuse),
+            (Verdict::Fit, Decision::Serve),
+        ] {
+            let mut redirector = Redirector::default();
+            redirector.set_verdict(verdict);
+            assert_eq!(redirector.call(ms(0), connection(1), call), decision);
+        }
+    }
+}
+
+#[test]
+fn a_short_deadline_shortens_the_hold() {
+    let mut redirector = Redirector::default();
+    redirector.set_verdict(DEGRADED);
+    let hurried = Call {
+        deadline: Some(ms(80)),
+        ..call(1, 0)
+    };
+    redirector.call(ms(0), connection(1), hurried);
+    assert_eq!(redirector.connect(ms(0), connection(2)).map(|hold| hold.delay), Some(ms(20)));
+}
+
+#[test]
+fn no_call_is_refused_that_could_not_be_recognized_later() {
+    let mut redirector = checking(STALLED);
+    let decisions = (2..70_000).map(|digest| redirector.call(ms(5), connection(1), call(digest, 5)));
+    assert_eq!(decisions.filter(|decision| *decision == Decision::Refuse).count(), MAX_REFUSALS - 1);
+    assert_eq!(redirector.call(ms(2005), connection(1), call(1, 2005)), Decision::Refuse);
+    assert_eq!(redirector.refusals.len(), 1);
+}

@@ -1,0 +1,78 @@
+//! Whether a member is fit to serve clients, and why not.
+
+/// Why a member is unfit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    NoQuorum,
+    EntriesLost,
+    WritesLost,
+    WalStalled,
+    DatabaseStalled,
+    ApplyStalled,
+    SlowDisk,
+    SlowCpu,
+    Lagging,
+}
+
+impl Cause {
+    pub const ALL: [Cause; 9] = [
+        Cause::NoQuorum,
+        Cause::EntriesLost,
+        Cause::WritesLost,
+        Cause::WalStalled,
+        Cause::DatabaseStalled,
+        Cause::ApplyStalled,
+        Cause::SlowDisk,
+        Cause::SlowCpu,
+        Cause::Lagging,
+    ];
+
+    /// The name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        self.texts().0
+    }
+
+    /// What the member has observed, as a clause about it.
+    pub fn description(self) -> &'static str {
+        self.texts().1
+    }
+
+    fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Cause::NoQuorum => ("no-quorum", "no leader confirms its reads"),
+            Cause::EntriesLost => ("entries-lost", "the leader's entries do not reach it"),
+            Cause::WritesLost => ("writes-lost", "its writes do not reach the other members"),
+            Cause::WalStalled => ("wal-stalled", "a write to its WAL does not complete"),
+            Cause::DatabaseStalled => ("database-stalled", "a write to its database does not complete"),
+            Cause::ApplyStalled => ("apply-stalled", "it does not apply committed entries"),
+            Cause::SlowDisk => ("slow-disk", "its WAL syncs are far slower than the other members'"),
+            Cause::SlowCpu => ("slow-cpu", "it waits far longer for a CPU than the other members"),
+            Cause::Lagging => ("lagging", "it applies entries far later than the other members"),
+        }
+    }
+}
+
+/// A member is unfit only if other members may serve better. In a fault that all share, all are fit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Verdict {
+    #[default]
+    Fit,
+    /// Calls still complete: the member is slow, or was stalled a moment ago.
+    Degraded(Cause),
+    /// Calls that need a quorum do not complete.
+    Stalled(Cause),
+}
+
+impl Verdict {
+    /// `None` if the member is fit.
+    pub fn cause(self) -> Option<Cause> {
+        match self {
+            Verdict::Fit => None,
+            Verdict::Degraded(cause) | Verdict::Stalled(cause) => Some(cause),
+        }
+    }
+
+    pub fn is_stalled(self) -> bool {
+        matches!(self, Verdict::Stalled(_))
+    }
+}

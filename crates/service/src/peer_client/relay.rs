@@ -1,0 +1,123 @@
+//! Sends a lease request to the leader as a note, over the Raft transport (`docs/internals/peer-protocol.md#notes`).
+//!
+//! Raft needs only one of two members to open connections, and replaces silent ones quickly. A request that gets no
+//! prompt response over its own connection is therefore repeated this way. Renewing a lease twice is harmless.
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use http::{HeaderMap, StatusCode};
+use net::fetch::{Call, CallError, FullResponse};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{Peers, renewals};
+
+/// The first byte of each kind of note.
+pub(crate) const REPORT: u8 = 1;
+pub(crate) const REQUEST: u8 = 2;
+pub(crate) const RESPONSE: u8 = 3;
+
+/// The endpoints that can be reached this way. A request names one by its position.
+const PATHS: [&str; 3] = ["/leases", "/leases/internal", renewals::PATH];
+/// Notes share their queues with Raft's messages.
+const MAX_IN_FLIGHT: usize = 32;
+
+/// Sends a note to the member with this peer URL, and returns whether it may arrive.
+type Sender = Box<dyn Fn(&str, Bytes) -> bool + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Relay {
+    /// With the election timeout. Set once the transport runs.
+    sender: OnceLock<(Sender, Duration)>,
+    /// The next request ID, and the requests in flight.
+    waiting: Mutex<(u64, HashMap<u64, oneshot::Sender<FullResponse>>)>,
+}
+
+/// A relayed request, as the leader receives it.
+pub(crate) struct Request {
+    id: u64,
+    pub path: &'static str,
+    pub body: Bytes,
+}
+
+impl Request {
+    /// Decodes a [`REQUEST`] note after its first byte.
+    pub(crate) fn decode(mut note: Bytes) -> Option<Request> {
+        let (id, path) = (note.try_get_u64().ok()?, *PATHS.get(usize::from(note.try_get_u8().ok()?))?);
+        Some(Request { id, path, body: note })
+    }
+
+    pub(crate) fn response(&self, status: StatusCode, body: &[u8]) -> Bytes {
+        let mut note = vec![RESPONSE];
+        note.put_u64(self.id);
+        note.put_u16(status.as_u16());
+        note.put_slice(body);
+        note.into()
+    }
+}
+
+impl Relay {
+    /// Request IDs start at `first_id`, so that a response to an earlier incarnation matches none.
+    pub(crate) fn connect(&self, election: Duration, first_id: u64, send: Sender) {
+        self.waiting.lock().0 = first_id;
+        let _ = self.sender.set((send, election));
+    }
+
+    /// Takes a [`RESPONSE`] note after its first byte.
+    pub(crate) fn receive(&self, mut note: Bytes) -> Option<()> {
+        let (id, status) = (note.try_get_u64().ok()?, StatusCode::from_u16(note.try_get_u16().ok()?).ok()?);
+        let response = FullResponse {
+            status,
+            headers: HeaderMap::new(),
+            body: note,
+        };
+        self.waiting.lock().1.remove(&id)?.send(response).ok()
+    }
+
+    async fn call(&self, url: &str, call: &Call) -> Option<FullResponse> {
+        let (send, election) = self.sender.get()?;
+        let (sender, response) = oneshot::channel();
+        let mut note = vec![REQUEST];
+        {
+            let (next_id, waiting) = &mut *self.waiting.lock();
+            waiting.retain(|_, sender| !sender.is_closed());
+            if waiting.len() >= MAX_IN_FLIGHT {
+                return None;
+            }
+            *next_id = next_id.wrapping_add(1);
+            waiting.insert(*next_id, sender);
+            note.put_u64(*next_id);
+        }
+        note.put_u8(PATHS.iter().position(|path| *path == call.path)? as u8);
+        note.put_slice(&call.body);
+        if !send(url, note.into()) {
+            return None;
+        }
+        tokio::time::timeout(2 * *election, response).await.ok()?.ok()
+    }
+}
+
+impl Peers {
+    /// Sends a lease request over its own connection, and also as a note if that fails or takes a quarter of an election
+    /// timeout.
+    pub(super) async fn request_or_relay(
+        &self,
+        url: &str,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<FullResponse, CallError> {
+        let mut direct = std::pin::pin!(self.request(url, call, timeout));
+        let delay = self.relay.sender.get().map_or(timeout, |(_, election)| *election / 4);
+        match tokio::time::timeout(delay, &mut direct).await {
+            Ok(Err(error @ CallError::Connection(_))) => self.relay.call(url, call).await.ok_or(error),
+            Ok(result) => result,
+            Err(_) => tokio::select! {
+                result = direct => result,
+                Some(response) = self.relay.call(url, call) => Ok(response),
+            },
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Logs and counts this member's changes of fitness, and its automatic leadership transfers.
+
+use config::Config;
+use member::fitness::{Cause, Transfer, TransferCause, Verdict};
+use telemetry::log::{self, field};
+use telemetry::metrics::Metrics;
+
+use crate::node::Node;
+
+/// Creates all series, because one that appears with its first increment would hide that increment from `increase()`.
+pub fn register(metrics: &Metrics, config: &Config) {
+    for cause in Cause::ALL {
+        metrics.step_asides_total.with(&[cause.name()]);
+    }
+    for cause in TransferCause::ALL {
+        metrics.leader_transfers_total.with(&[cause.name()]);
+    }
+    metrics.zone.with(&[&config.zone]).set(1);
+    metrics.leader_priority.set(config.leader_priority as i64);
+    metrics.standby.set(i64::from(config.standby));
+}
+
+pub(super) fn refresh(metrics: &Metrics, node: &Node) {
+    let progress = node.progress();
+    let current = progress.verdict().cause();
+    for cause in Cause::ALL {
+        metrics.unfit.with(&[cause.name()]).set(i64::from(current == Some(cause)));
+    }
+    let lag = progress.current_at().map(|at| node.now().saturating_sub(at).as_secs_f64());
+    metrics.replication_lag_seconds.set(lag.unwrap_or(f64::INFINITY));
+}
+
+pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
+    let id = field("local-member-id", node.member_id().to_string());
+    let Some(cause) = verdict.cause() else {
+        return log::info("this member is fit again", &[id]);
+    };
+    if before.cause() == Some(cause) {
+        return;
+    }
+    let message = if node.steps_aside() {
+        if before == Verdict::Fit {
+            node.metrics().step_asides_total.with(&[cause.name()]).inc();
+        }
+        "this member is unfit, and sends its clients to other members; run etcdctl doctor"
+    } else {
+        "this member is unfit, but keeps its clients because the feature gate StepAside is off; run etcdctl doctor"
+    };
+    log::warn(message, &[id, field("cause", cause.name()), field("reason", cause.description())]);
+}
+
+pub fn transfer_started(node: &Node, transfer: Transfer) {
+    node.metrics().leader_transfers_total.with(&[transfer.cause.name()]).inc();
+    log::warn(
+        "transferring leadership automatically",
+        &[
+            field("local-member-id", node.member_id().to_string()),
+            field("transferee-member-id", transfer.target.to_string()),
+            field("cause", transfer.cause.name()),
+        ],
+    );
+}

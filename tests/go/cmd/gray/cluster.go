@@ -1,0 +1,83 @@
+package main
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"quorate/tests/harness"
+)
+
+type cluster struct {
+	*harness.Cluster
+	network *harness.Network
+}
+
+// newCluster does not start the members, so that a scenario can set their flags.
+func newCluster(name string, network *harness.Network, binaries []string) *cluster {
+	var config harness.Config
+	if *logDir != "" {
+		config.LogDir = filepath.Join(*logDir, name)
+		check(os.MkdirAll(config.LogDir, 0o700) == nil, "cannot create %s", config.LogDir)
+	}
+	if *useTLS {
+		config.TLS = &harness.Certificate{}
+	}
+	c := &cluster{harness.New(config, binaries...), network}
+	network.Place(c.Cluster)
+	return c
+}
+
+// connect uses the keepalive settings of the Kubernetes API server.
+func (c *cluster) connect(members ...*harness.Member) *clientv3.Client {
+	config := clientv3.Config{TLS: c.ClientTLS, Logger: zap.NewNop(), DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second}
+	for _, m := range members {
+		config.Endpoints = append(config.Endpoints, m.ClientURL)
+	}
+	client := must(clientv3.New(config))
+	c.Cleanup(func() { client.Close() })
+	return client
+}
+
+// metric returns the sum of the member's series that begin with the prefix.
+func metric(m *harness.Member, prefix string) (sum float64) {
+	text, _ := harness.Get(m.MetricsURL + "/metrics")
+	for line := range strings.Lines(text) {
+		if strings.HasPrefix(line, prefix) {
+			sum += must(strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64))
+		}
+	}
+	return sum
+}
+
+func (c *cluster) total(prefix string) (sum int) {
+	for _, m := range c.Members {
+		sum += int(metric(m, prefix))
+	}
+	return sum
+}
+
+// leader returns the index of a member that believes that it leads.
+func (c *cluster) leader() (leader int) {
+	await("a member leads", func() bool {
+		for index, m := range c.Members {
+			if leader = index; metric(m, "etcd_server_is_leader") == 1 {
+				return true
+			}
+		}
+		return false
+	})
+	return leader
+}
+
+func withTimeout(timeout time.Duration, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return call(ctx)
+}
