@@ -45,8 +45,14 @@ impl TestCluster {
     /// `None` stands for etcd.
     fn with_fitness(settings: &[Option<Settings>]) -> TestCluster {
         let mut cluster = TestCluster::new(settings.len() as u64);
-        for (member, settings) in cluster.members.iter_mut().zip(settings) {
-            settings.iter().for_each(|settings| member.enable_fitness(*settings));
+        for (at, own) in settings.iter().enumerate() {
+            // All entries stay in memory, because nothing here serves reads of the WAL.
+            let start = Start {
+                catch_up_bytes: u64::MAX,
+                ..new_member(at as u64 + 1, settings.len() as u64)
+            };
+            cluster.restart(at, start);
+            own.iter().for_each(|own| cluster.members[at].enable_fitness(*own));
         }
         cluster.gray.sync_time = vec![Duration::ZERO; settings.len()];
         cluster.run(3 * SECOND);
