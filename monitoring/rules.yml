@@ -29,6 +29,15 @@ groups:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
           action: "If the process is running, check its certificates and client port. Otherwise, read the end of its log."
           runbook_url: "docs/runbooks.md#etcdmemberdown"
+      - alert: EtcdMemberUnfit
+        # One fault can alternate between causes. EtcdNoLeader covers a member without a leader.
+        expr: max without (cause) (quorate_unfit) == 1 unless on (job, instance) etcd_server_has_leader == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is stalled or far slower than the other members, and unfit to serve clients"
+          action: "Run etcdctl doctor to see the cause. Check the member's disk, CPU and links to its peers."
+          runbook_url: "docs/runbooks.md#etcdmemberunfit"
       - alert: EtcdLeaderChangesOften
         expr: increase(etcd_server_leader_changes_seen_total[1h]) > 3
         for: 5m
@@ -48,13 +57,22 @@ groups:
           action: "If that member is running, check the network between the two and their peer certificates."
           runbook_url: "docs/runbooks.md#etcdpeerdisconnected"
       - alert: EtcdLearnerForgotten
-        expr: etcd_server_is_learner == 1
+        expr: etcd_server_is_learner == 1 unless on (job, instance) quorate_standby == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has been a learner for an hour and does not count towards the quorum"
           action: "Promote it with etcdctl member promote, or remove it."
           runbook_url: "docs/runbooks.md#etcdlearnerforgotten"
+      - alert: EtcdStandbyLagging
+        # The lag is +Inf until the member has caught up after startup.
+        expr: quorate_replication_lag_seconds > 30 and on (job, instance) quorate_standby == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.instance }} is over 30 s behind, or has not caught up since it started"
+          action: "Check that the cluster has a leader, then the link between the sites and the standby's disk."
+          runbook_url: "docs/runbooks.md#etcdstandbylagging"
       - alert: EtcdVersionsDiffer
         expr: count by (job) (count by (job, server_version) (etcd_server_version)) > 1
         for: 2h

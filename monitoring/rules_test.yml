@@ -22,6 +22,12 @@ tests:
       - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="1", Remote="2"}', values: "1x240"}
       - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="1", Remote="3"}', values: "0x240"}
       - {series: 'etcd_server_is_learner{job="etcd", instance="a"}', values: "0x240"}
+      # A standby stays a learner, and lags briefly.
+      - {series: 'etcd_server_is_learner{job="etcd", instance="s"}', values: "1x240"}
+      - {series: 'quorate_standby{job="etcd", instance="s"}', values: "1x240"}
+      - {series: 'quorate_replication_lag_seconds{job="etcd", instance="s"}', values: "0.3x100 90x2 0.3x136"}
+      # A member is unfit for a moment.
+      - {series: 'quorate_unfit{job="etcd", instance="a", cause="slow-disk"}', values: "0x100 1x2 0x136"}
       # An upgrade that takes an hour.
       - {series: 'etcd_server_version{job="etcd", instance="a", server_version="3.7.4"}', values: "1x240"}
       - {series: 'etcd_server_version{job="etcd", instance="b", server_version="3.6.0"}', values: "1x60"}
@@ -61,6 +67,9 @@ tests:
       - {series: 'etcd_network_active_peers{job="etcd", instance="a", Local="1", Remote="2"}', values: "0x240"}
       - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="1", Remote="2"}', values: "1x240"}
       - {series: 'etcd_server_is_learner{job="etcd", instance="a"}', values: "1x240"}
+      - {series: 'quorate_unfit{job="etcd", instance="b", cause="slow-disk"}', values: "1x240"}
+      - {series: 'quorate_standby{job="etcd", instance="s"}', values: "1x240"}
+      - {series: 'quorate_replication_lag_seconds{job="etcd", instance="s"}', values: "0+60x240"}
       - {series: 'etcd_server_version{job="etcd", instance="a", server_version="3.7.4"}', values: "1x240"}
       - {series: 'etcd_server_version{job="etcd", instance="b", server_version="3.6.0"}', values: "1x240"}
       - {series: 'etcd_server_proposals_failed_total{job="etcd", instance="a"}', values: "0+1x240"}
@@ -111,6 +120,7 @@ tests:
           - {labels: '{alertname="EtcdLeaderChangesOften"}', value: 1}
           - {labels: '{alertname="EtcdLearnerForgotten"}', value: 1}
           - {labels: '{alertname="EtcdMemberDown"}', value: 1}
+          - {labels: '{alertname="EtcdMemberUnfit"}', value: 1}
           - {labels: '{alertname="EtcdNoLeader"}', value: 1}
           - {labels: '{alertname="EtcdPeerDisconnected"}', value: 1}
           - {labels: '{alertname="EtcdPeerSlow"}', value: 1}
@@ -121,6 +131,47 @@ tests:
           - {labels: '{alertname="EtcdQuotaNearlyUsed"}', value: 1}
           - {labels: '{alertname="EtcdQuotaUsedSoon"}', value: 1}
           - {labels: '{alertname="EtcdRequestsSlow"}', value: 1}
+          - {labels: '{alertname="EtcdStandbyLagging"}', value: 1}
           - {labels: '{alertname="EtcdVersionsDiffer"}', value: 1}
           - {labels: '{alertname="EtcdWalSyncSlow"}', value: 1}
           - {labels: '{alertname="EtcdWatchersBehind"}', value: 1}
+
+  - name: learners and standbys
+    interval: 1m
+    input_series:
+      # etcd has no quorate_standby.
+      - {series: 'etcd_server_is_learner{job="etcd", instance="etcd"}', values: "1x70"}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="learner"}', values: "1x70"}
+      - {series: 'quorate_standby{job="etcd", instance="learner"}', values: "0x70"}
+      - {series: 'quorate_replication_lag_seconds{job="etcd", instance="learner"}', values: "90x70"}
+      # This standby has not caught up since it started.
+      - {series: 'etcd_server_is_learner{job="etcd", instance="standby"}', values: "1x70"}
+      - {series: 'quorate_standby{job="etcd", instance="standby"}', values: "1x70"}
+      - {series: 'quorate_replication_lag_seconds{job="etcd", instance="standby"}', values: "Inf Inf Inf Inf Inf Inf Inf"}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="EtcdLearnerForgotten", instance="etcd"}', value: 1}
+          - {labels: '{alertname="EtcdLearnerForgotten", instance="learner"}', value: 1}
+      - expr: 'max by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="EtcdStandbyLagging", instance="standby"}', value: 1}
+
+  - name: unfit members
+    interval: 1m
+    input_series:
+      # A change of cause does not restart the wait.
+      - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: "1x6"}
+      - {series: 'quorate_unfit{job="etcd", instance="a", cause="wal-stalled"}', values: "1x3 0x2"}
+      - {series: 'quorate_unfit{job="etcd", instance="a", cause="slow-disk"}', values: "0x3 1x2"}
+      # A member without a leader fires only one alert.
+      - {series: 'etcd_server_has_leader{job="etcd", instance="b"}', values: "0x6"}
+      - {series: 'quorate_unfit{job="etcd", instance="b", cause="no-quorum"}', values: "1x6"}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="EtcdMemberUnfit", instance="a"}', value: 1}
+          - {labels: '{alertname="EtcdNoLeader", instance="b"}', value: 1}
