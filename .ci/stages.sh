@@ -244,6 +244,9 @@ stage_console() { timeout 300 tests/console/run "$bin"; }
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
 stage_handbook() { timeout 600 tests/handbook/play "$bin" "$tool/faults"; }
 
+stage sites default test "failover, failback and switchover between two sites" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
+stage_sites() { timeout 600 tests/handbook/sites "$bin" "$tool/faults"; }
+
 stage migrate default test "migration from etcd 3.5 and back" "binaries tools etcd35" "root mount netns" "python3 ip jq openssl"
 stage_migrate() { timeout 600 tests/handbook/migrate "$bin" "$go35" "$tool/faults"; }
 

@@ -40,9 +40,10 @@ END
   done
 }
 
-write_all_the_time() { # a client that begins now; `faults` is the binary of tests/faults
+write_all_the_time() { # [URL...]: a client that begins now, by default on the first three hosts; `faults` is the binary of tests/faults
+  (($#)) || set -- https://192.168.1.1{1,2,3}:2379
   # shellcheck disable=SC2154
-  coproc writer { exec "$faults" writer --cacert ca.pem --cert client.pem --key client-key.pem https://192.168.1.1{1,2,3}:2379 2>>writer.log; }
+  coproc writer { exec "$faults" writer --cacert ca.pem --cert client.pem --key client-key.pem "$@" 2>>writer.log; }
 }
 write_no_more() {
   local pid=$writer_PID

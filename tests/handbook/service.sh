@@ -25,6 +25,23 @@ serve_as_systemd() { # HOST FOLDER: /usr/local/bin is that folder there, with wh
   chmod +x "$2"/{systemctl,sudo}
 }
 
+install_package() { # BIN HOST...: the binaries, paths, user and service of the Debian package
+  local host bin=$HANDBOOK_FOLDER/bin
+  mkdir "$bin"
+  install "$1"/{etcd,etcdctl,etcdutl} "$bin"
+  # What the unit does.
+  printf '#!/bin/bash\nset -a; ETCD_DATA_DIR=/var/lib/etcd/default\n. /etc/etcd/etcd.conf\nexec setpriv --reuid etcd --regid etcd --clear-groups etcd\n' \
+    >"$bin/serve"
+  chmod +x "$bin/serve"
+  for host in "${@:2}"; do
+    serve_as_systemd "$host" "$bin"
+    add_user_etcd "$host"
+    inside "$host" bash -ec '
+      mkdir -p /etc/etcd; install -d -o etcd -g etcd -m 700 /var/lib/etcd; echo serve >/etc/etcd/command'
+    ln -s "$host.etc/etcd/log" "$HANDBOOK_FOLDER/$host.log"
+  done
+}
+
 # Starts the command in /etc/etcd/command, and comes back when the member says that it serves, as for a unit of `Type=notify`.
 systemctl='#!/usr/bin/env python3
 import os, signal, socket, subprocess, sys, time
@@ -37,7 +54,12 @@ def stop():
         return
     while os.path.exists(f"/proc/{pid}"): time.sleep(0.01)
 
+def mask(): open("/etc/etcd/masked", "w").close()
+def unmask():
+    if os.path.exists("/etc/etcd/masked"): os.remove("/etc/etcd/masked")
+
 def start():
+    if os.path.exists("/etc/etcd/masked"): sys.exit("Unit etcd.service is masked.")
     ear = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     ear.bind("\0etcd")
     ear.settimeout(60)
@@ -54,8 +76,9 @@ def start():
     open("/var/lib/etcd.pid", "w").write(str(member.pid))
     member.wait()
 
-deeds = {"stop": [stop], "start": [start], "restart": [stop, start]}
-if len(sys.argv) != 3 or sys.argv[1] not in deeds or sys.argv[2] != "etcd":
+deeds = {"stop": [stop], "start": [start], "restart": [stop, start], "mask --now": [mask, stop], "unmask": [unmask]}
+verb = " ".join(sys.argv[1:-1])
+if verb not in deeds or sys.argv[-1] != "etcd":
     sys.exit(f"no such command here: {sys.argv}")
-for deed in deeds[sys.argv[1]]: deed()
+for deed in deeds[verb]: deed()
 '
