@@ -9,6 +9,7 @@ mod discovery;
 mod disk;
 mod distributed_tracing;
 mod failover;
+mod fitness;
 mod host_conditions;
 mod kill;
 mod learners;

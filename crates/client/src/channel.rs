@@ -308,7 +308,10 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            if let Some(observer) = options.observer.as_ref().filter(|_| !self.unobserved) {
+            // Like grpc-go, report only the second refusal of a call.
+            let is_transparent =
+                attempt == 0 && options.max_retries > 0 && failure.unprocessed && failure.link.is_some();
+            if let Some(observer) = options.observer.as_ref().filter(|_| !self.unobserved && !is_transparent) {
                 observer.0(&FailedAttempt {
                     path,
                     attempt,
@@ -323,6 +326,11 @@ impl Client {
                 !token_renewed || attempt <= options.max_retries && failure.status.is(Error::AuthOldRevision);
             if may_renew && self.renew_token(path, &failure.status).await {
                 token_renewed = true;
+                continue;
+            }
+            // A learner rejects a call before it has any effect.
+            if failure.status.is(Error::NotSupportedForLearner) && (attempt as usize) < options.endpoints.len() {
+                self.inner.connections.forget();
                 continue;
             }
             let may_retry = policy == RetryPolicy::Yes || failure.unprocessed;

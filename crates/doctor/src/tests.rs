@@ -353,3 +353,39 @@ fn quorate_builds_are_compared_only_where_the_metrics_name_them() {
     equal.probes[2].scrapes.clear();
     assert!(!is_reported(&equal));
 }
+
+#[test]
+fn a_member_that_judges_itself_unfit_is_a_finding() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, "quorate_unfit{cause=\"no-quorum\"}", [1.0, 0.0]);
+    set(&mut evidence, 3, "quorate_unfit{cause=\"entries-lost\"}", [0.0, 1.0]);
+    assert_eq!(found(&evidence), ["member-unfit m3"]);
+    assert!(diagnose(&evidence).findings[0].advice.contains("large packets"));
+}
+
+#[test]
+fn a_standby_is_a_finding_unless_its_lag_is_known_and_short() {
+    let mut evidence = healthy();
+    set(&mut evidence, 3, "quorate_standby", [1.0; 2]);
+    assert_eq!(found(&evidence), ["standby-lagging m3"]);
+    for (lag, findings) in [(0.3, 0), (45.0, 1)] {
+        set(&mut evidence, 3, "quorate_replication_lag_seconds", [lag; 2]);
+        assert_eq!(found(&evidence).len(), findings);
+    }
+}
+
+#[test]
+fn the_summary_names_the_zones_that_the_quorum_needs() {
+    for (zones, sentence) in [
+        (["a", "a", "b"], " The loss of zone a would end the quorum."),
+        (["a", "b", "c"], " It survives the loss of any one zone."),
+        (["a", "b", ""], ""),
+    ] {
+        let mut evidence = healthy();
+        for (id, zone) in (1..).zip(zones) {
+            set(&mut evidence, id, &format!("quorate_zone{{zone=\"{zone}\"}}"), [1.0; 2]);
+        }
+        let summary = format!("The cluster survives 1 more failure (3 of 3 voters working).{sentence}");
+        assert_eq!(diagnose(&evidence).summary, summary);
+    }
+}

@@ -17,8 +17,7 @@ use crate::codec::{
 };
 use crate::hooks::{Level, Value};
 use crate::notes;
-use crate::path_check::PADDING_BYTES;
-use crate::probe;
+use crate::probe::{self, PADDING_BYTES};
 use crate::shared::{DeliveryError, INCARNATION_HEADER};
 use crate::snapshot::ImageReader;
 use crate::transport::Transport;

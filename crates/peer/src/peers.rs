@@ -5,18 +5,19 @@ use std::sync::Arc;
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::direct_write::DirectWriter;
 use crate::hooks::{Level, Value};
 use crate::pipeline::Pipeline;
 use crate::reader::Reader;
 use crate::shared::{Shared, Task};
+use crate::silence::FalseAlarms;
 use crate::snapshot::SnapshotSender;
 use crate::status::Status;
 use crate::url::{PeerUrl, UrlPicker};
 use crate::writer::{EnqueueError, StreamBody, StreamKind, StreamWriter};
-use crate::{notes, path_check, probe};
+use crate::{notes, probe};
 
 /// A member of the cluster.
 pub(crate) struct Peer {
@@ -29,6 +30,7 @@ pub(crate) struct Peer {
     pipeline: Pipeline,
     /// Each open stream from the peer holds a clone, if the peer accepts notes.
     note_streams: Arc<()>,
+    path_check_due: Arc<Notify>,
     stop: watch::Sender<bool>,
     _tasks: [Task; 3],
 }
@@ -39,6 +41,7 @@ impl Peer {
         let status = Arc::new(Status::new(shared.clone(), id));
         let message = Arc::new(StreamWriter::new(StreamKind::Message));
         let (note_streams, pipeline) = (Arc::new(()), Pipeline::start(shared, id, &urls, &status));
+        let replaced = pipeline.reset_signal();
         let reader = |kind| {
             let reader = Reader {
                 shared: shared.clone(),
@@ -48,13 +51,16 @@ impl Peer {
                 status: status.clone(),
                 inbound: message.clone(),
                 note_streams: Arc::downgrade(&note_streams),
-                replaced: pipeline.reset_signal(),
+                replaced: replaced.clone(),
+                false_alarms: FalseAlarms::default(),
             };
             Task::spawn(shared, reader.run())
         };
-        let probe = Task::spawn(shared, probe::run(shared.clone(), id, urls.clone()));
+        let path_check_due = Arc::new(Notify::new());
+        let probe = probe::run(shared.clone(), id, urls.clone(), path_check_due.clone(), replaced.subscribe());
         Peer {
-            _tasks: [reader(StreamKind::MsgApp), reader(StreamKind::Message), probe],
+            _tasks: [reader(StreamKind::MsgApp), reader(StreamKind::Message), Task::spawn(shared, probe)],
+            path_check_due,
             shared: shared.clone(),
             id,
             pipeline,
@@ -110,9 +116,7 @@ impl Peer {
     }
 
     pub fn check_path(&self) {
-        self.shared
-            .runtime
-            .spawn(path_check::run(self.shared.clone(), self.id, self.urls.clone()));
+        self.path_check_due.notify_one();
     }
 
     /// Starts writing the messages that `send` queued on the streams.

@@ -1,49 +1,94 @@
-//! The prober, which measures the round-trip time to a peer and the clock drift.
+//! The prober, which measures the round-trip time to a peer and the clock drift, and runs the path checks.
+//!
+//! With a wrong MTU, heartbeats pass and entries do not. A path check is a probe with a large request and response. It
+//! uses the prober's connection, so it blocks no stream. Like a stream, that connection outlives a DNS outage or an
+//! expired certificate, and needs no TLS handshakes, which would add to an overload that looks like a fault.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use api::MemberId;
+use bytes::Bytes;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
+use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::body::Body;
 use crate::client::{self, HttpClient, Timeouts};
 use crate::hooks::{Level, Value};
+use crate::notes;
 use crate::shared::Shared;
 use crate::url::UrlPicker;
 
 /// A larger clock drift is logged as a warning.
 const DRIFT_LIMIT: Duration = Duration::from_secs(1);
 
-/// Probes one peer until the task is dropped.
-pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<UrlPicker>) {
+/// The size of a path check's request and response: more than a jumbo frame.
+pub(crate) const PADDING_BYTES: usize = 10_000;
+
+const PATH: &str = "/raft/probing";
+
+struct Prober {
+    shared: Arc<Shared>,
+    peer: MemberId,
+    urls: Arc<UrlPicker>,
+    http_client: HttpClient,
+    healthy: bool,
+}
+
+/// Probes one peer until the task is dropped, and checks the path whenever `check_due` is notified. A change of `reset`
+/// closes the connection.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    peer: MemberId,
+    urls: Arc<UrlPicker>,
+    check_due: Arc<Notify>,
+    mut reset: watch::Receiver<()>,
+) {
     let timing = &shared.config.timing;
     let timeouts = Timeouts {
         dial: timing.dial,
         read: Some(timing.silence),
         write: Some(timing.silence),
     };
-    let mut http_client = HttpClient::new(shared.clone(), timeouts);
     let mut ticks = interval(timing.probe);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut healthy = true;
     ticks.tick().await;
+    let mut prober = Prober {
+        http_client: HttpClient::new(shared.clone(), timeouts),
+        shared,
+        peer,
+        urls,
+        healthy: true,
+    };
     loop {
-        ticks.tick().await;
-        let url = urls.pick();
-        let started = Instant::now();
-        let response = match client::request(&url, Method::GET, "/raft/probing").body(Body::Full(None)) {
-            Ok(request) => http_client.send(&url, request).await.map_err(io::Error::other),
+        let next = async {
+            tokio::select! {
+                _ = ticks.tick() => prober.probe().await,
+                () = check_due.notified() => prober.check_path().await,
+            }
+        };
+        tokio::select! {
+            () = next => {}
+            Ok(()) = reset.changed() => prober.http_client.disconnect(),
+        }
+    }
+}
+
+impl Prober {
+    async fn probe(&mut self) {
+        let (shared, peer, url, started) = (&self.shared, self.peer, self.urls.pick(), Instant::now());
+        let response = match client::request(&url, Method::GET, PATH).body(Body::Full(None)) {
+            Ok(request) => self.http_client.send(&url, request).await.map_err(io::Error::other),
             Err(error) => Err(io::Error::other(error)),
         };
         let round_trip = started.elapsed();
         let problem = match response {
             Ok((StatusCode::OK, body)) => {
                 shared.metrics.round_trip(peer, round_trip);
-                check_clock_drift(&shared, peer, &body, round_trip);
+                check_clock_drift(shared, peer, &body, round_trip);
                 None
             }
             Ok((status, _)) => Some(format!("unexpected http status {status}")),
@@ -51,15 +96,26 @@ pub(crate) async fn run(shared: Arc<Shared>, peer: MemberId, urls: Arc<UrlPicker
         };
         problem.iter().for_each(|problem| shared.metrics.probe_failed(peer, problem));
         // Log only the transition to unhealthy.
-        if let Some(problem) = problem.as_ref().filter(|_| healthy) {
+        if let Some(problem) = problem.as_ref().filter(|_| self.healthy) {
             let fields = [
                 ("remote-peer-id", Value::from(peer)),
-                ("address", urls.to_string().into()),
+                ("address", self.urls.to_string().into()),
                 ("error", problem.clone().into()),
             ];
             shared.log(Level::Warn, "prober detected unhealthy status", &fields);
         }
-        healthy = problem.is_none();
+        self.healthy = problem.is_none();
+    }
+
+    /// Reports only a success: the fault that it detects is silent.
+    async fn check_path(&mut self) {
+        let (url, padding) = (self.urls.pick(), Body::full(Bytes::from_static(&[b' '; PADDING_BYTES])));
+        if let Ok(request) = client::request(&url, Method::POST, PATH).body(padding)
+            && let Ok((head, _)) = self.http_client.exchange(&url, request).await
+            && head.status == StatusCode::OK
+        {
+            self.shared.host.path_checked(self.peer, head.headers.contains_key(notes::HEADER));
+        }
     }
 }
 

@@ -5,13 +5,11 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -23,6 +21,7 @@ use crate::hooks::{Io, Level, Refusal, StreamVerdict, Value};
 use crate::notes;
 use crate::response::StreamResponse;
 use crate::shared::{DeliveryError, Shared};
+use crate::silence::{FalseAlarms, OpenStream};
 use crate::status::Status;
 use crate::url::{PeerUrl, UrlPicker};
 use crate::version;
@@ -33,9 +32,6 @@ const REASON_LIMIT: usize = 64 * 1024;
 
 /// The reader yields after this many messages, so that the task that drains the bounded receive queue can run.
 const MESSAGES_PER_YIELD: usize = 256;
-
-/// However short a peer's election timeout is, a busy host delays a stream for this long.
-const MIN_SILENCE_LIMIT: Duration = Duration::from_millis(250);
 
 type Response = StreamResponse<Deadlines<Box<dyn Io>>>;
 
@@ -51,47 +47,7 @@ pub(crate) struct Reader {
     pub note_streams: Weak<()>,
     /// Signals that a silent stream was replaced.
     pub replaced: watch::Sender<()>,
-}
-
-/// The state that the task of an open stream shares with its reader.
-#[derive(Default)]
-struct OpenStream {
-    /// When bytes last arrived. `None` before the first note, because only notes come at short intervals.
-    heard_at: Mutex<Option<Instant>>,
-    /// Becomes true when the stream has ended.
-    ended: watch::Sender<bool>,
-    is_replaced: Mutex<bool>,
-    /// `None` if the peer sends no notes.
-    silence_limit: Option<Duration>,
-}
-
-impl OpenStream {
-    fn has_ended(&self) -> bool {
-        *self.ended.borrow()
-    }
-
-    /// Completes when the stream has ended or gone silent.
-    async fn failed(&self) {
-        let silent = async {
-            let Some(limit) = self.silence_limit else {
-                return std::future::pending().await;
-            };
-            loop {
-                let (heard_at, now) = (*self.heard_at.lock(), Instant::now());
-                if heard_at.is_some_and(|at| now >= at + limit) {
-                    return;
-                }
-                sleep_until(heard_at.unwrap_or(now) + limit).await;
-                // After a pause of this process, the stream's task must see the waiting bytes first.
-                tokio::task::yield_now().await;
-            }
-        };
-        let mut ended = self.ended.subscribe();
-        tokio::select! {
-            _ = ended.wait_for(|ended| *ended) => {}
-            () = silent => {}
-        }
-    }
+    pub false_alarms: FalseAlarms,
 }
 
 /// Why a stream could not be opened.
@@ -158,12 +114,9 @@ impl Reader {
             current.take_if(|stream| stream.has_ended());
             match result {
                 Ok(response) => {
-                    let stream = Arc::new(OpenStream {
-                        silence_limit: response.election.map(|election| MIN_SILENCE_LIMIT.max(election * 3 / 4)),
-                        ..OpenStream::default()
-                    });
+                    let stream = Arc::new(OpenStream::new(response.election));
                     if let Some(silent) = current.replace(stream.clone()) {
-                        *silent.is_replaced.lock() = true;
+                        silent.mark_replaced();
                         reader.replaced.send_replace(());
                     }
                     tasks.spawn(reader.clone().stream(response, stream));
@@ -171,7 +124,7 @@ impl Reader {
                 Err(error) => reader.dial_failed(&url, &error, current.is_some()),
             }
             if let Some(stream) = &current {
-                stream.failed().await;
+                stream.failed(&reader.false_alarms).await;
                 had_stream = true;
                 sleep_until(next_dial).await;
                 continue;
@@ -257,12 +210,12 @@ impl Reader {
             Ok(()) => StreamEnd::Eof,
             Err(end) => end,
         };
-        stream.ended.send_replace(true);
+        stream.end();
         let [kind, peer] = fields;
         let fields = [kind, peer, ("error", Value::from(end.to_string()))];
         self.shared
             .log(Level::Warn, "lost TCP streaming connection with remote peer", &fields);
-        if !matches!(end, StreamEnd::Eof) && !*stream.is_replaced.lock() {
+        if !matches!(end, StreamEnd::Eof) && !stream.is_replaced() {
             self.status.deactivate(self.kind.log_name(), "read", &end.to_string());
         }
     }
@@ -274,12 +227,12 @@ impl Reader {
         };
         let mut delivered = 0usize;
         while let Some(bytes) = body.next().await? {
-            stream.heard_at.lock().iter_mut().for_each(|at| *at = Instant::now());
+            stream.received_bytes(&self.false_alarms);
             decoder.push(bytes);
             while let Some(frame) = decoder.frame()? {
                 let Frame::Message(message) = frame else { continue };
                 if notes::is_note(&message) {
-                    stream.heard_at.lock().get_or_insert_with(Instant::now);
+                    stream.received_note();
                 }
                 self.deliver(message);
                 delivered += 1;

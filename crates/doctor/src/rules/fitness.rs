@@ -38,6 +38,7 @@ pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
         let cause = label(labels, "cause")?;
         let (reason, advice) = explain(cause);
         let action = match member.last("etcd_server_feature_enabled name=StepAside") {
+            _ if member.is_learner => "falls behind the voters",
             Some(0.0) => "keeps its clients, because StepAside is off",
             _ => "sends its clients to other members",
         };

@@ -99,6 +99,10 @@ pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String
         format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
     });
     let add: String = add.collect();
+    if state.members.get(&own.id).is_some_and(|member| member.is_learner) {
+        text += "\nThis member was a learner, so the old voters can still form a cluster of their own. Before you start it, \
+                 make sure that none of them can serve clients.";
+    }
     if !add.is_empty() {
         text += &format!(
             "\nThen add the others one at a time. Start each with empty data and WAL directories and the settings that \

@@ -23,6 +23,8 @@ pub(crate) struct Window {
     in_flight: BTreeMap<ProposalId, InFlight>,
     bytes: u64,
     small_bytes: u64,
+    /// The largest cost of a write that has reached the Raft log since this was last taken.
+    pub largest_logged: u64,
 }
 
 impl Window {
@@ -61,6 +63,7 @@ impl Window {
     pub fn logged(&mut self, id: ProposalId) {
         if let Some(write) = self.in_flight.get_mut(&id) {
             write.is_logged = true;
+            self.largest_logged = self.largest_logged.max(write.cost);
         }
     }
 

@@ -95,6 +95,8 @@ pub(crate) struct Observation {
     pub sync_wait: Duration,
     /// The age of the oldest forwarded write that has not come back from the leader.
     pub forward_wait: Duration,
+    /// Since the last tick, a write as large as a path check has gone to the leader and come back.
+    pub has_forwarded_large_write: bool,
     /// How late the kernel last woke a thread.
     pub scheduling_delay: Duration,
 }
@@ -155,7 +157,7 @@ pub(crate) struct Fitness {
     /// When a write was last overdue: forwarded and not back, or appended as the leader and not committed.
     write_overdue_at: Option<Duration>,
     /// Writes are lost on the path to the leader. That holds until the path works, although no client sends any more.
-    loses_writes: bool,
+    loses_writes_since: Option<Duration>,
     /// The last stall: its cause, when it was last seen, and how many came shortly before it.
     stall: Option<(Cause, Duration, u32)>,
 }
@@ -185,7 +187,7 @@ impl Fitness {
             paths_checked_at: None,
             database_stalled_at: None,
             write_overdue_at: None,
-            loses_writes: false,
+            loses_writes_since: None,
             stall: None,
         }
     }
@@ -245,12 +247,18 @@ impl Fitness {
         if wait.time >= self.election || !self.probes.has_completed() {
             self.troubled_at = self.clock;
         }
-        let speeds = seen.voters().filter_map(|id| self.peers.fresh(id)).map(|report| report.speed);
+        // A learner is compared with no one: it serves no call that waits for its disk.
+        let is_voter = seen.voters().any(|id| id == self.id);
+        let speeds = seen
+            .voters()
+            .filter(|_| is_voter)
+            .filter_map(|id| self.peers.fresh(id))
+            .map(|report| report.speed);
         let sync = self.pace.tick(seen, self.probes.lag(self.clock), speeds);
         let before = self.verdict;
         self.verdict = self.judge(seen, wait);
         let transfer = self.place(seen);
-        let is_worried = wait.time >= self.election / 2 || self.peers.hears_unreached();
+        let is_worried = wait.time.max(seen.forward_wait) >= self.election / 2 || self.peers.hears_unreached();
         let check_paths = self.is_path_check_due(is_worried);
         let is_round = seen.members.len() > 1 && (self.clock >= self.next_round || transfer.is_some());
         if is_round {
@@ -273,17 +281,21 @@ impl Fitness {
 
     fn longest_wait(&mut self, seen: &Observation) -> Wait {
         let commit_wait = self.placement.commit_wait(self.clock);
-        if seen.forward_wait.max(commit_wait) >= self.election / 2 {
+        if seen.forward_wait.max(commit_wait) >= self.election {
             self.write_overdue_at = Some(self.clock);
         }
-        // A failed path check alone is no stall: open streams outlive an expired certificate, for example.
-        let unreached = self.peers.unreached_for(seen.leader);
-        if seen.leader != 0 {
-            self.loses_writes = unreached.is_some() && (self.loses_writes || self.is_recent(self.write_overdue_at, 3));
+        if seen.has_forwarded_large_write {
+            self.peers.large_message_passed(seen.leader);
         }
-        let write_wait = unreached
-            .filter(|_| self.loses_writes)
-            .map_or(Duration::ZERO, |time| time + self.election);
+        // It takes both a lost write and a failed path check. Either alone has other explanations.
+        if seen.leader != 0 {
+            let is_unreached = self.peers.last(seen.leader).is_some() && !self.peers.reaches(seen.leader);
+            let began = self
+                .is_recent(self.write_overdue_at, 3)
+                .then(|| self.clock.saturating_sub(self.election));
+            self.loses_writes_since = self.loses_writes_since.or(began).filter(|_| is_unreached);
+        }
+        let write_wait = self.loses_writes_since.map_or(Duration::ZERO, |since| self.clock - since);
         // The driver repeats its notice twice a second.
         let database_wait = match self.database_stalled_at {
             Some(at) if self.clock <= at + self.tick.max(Duration::from_secs(1)) => Duration::MAX,
@@ -358,7 +370,7 @@ impl Fitness {
         self.election * (self.settings.delays.recovery << relapses)
     }
 
-    /// Path checks cost a connection and 20 KB each, so they are frequent only while some member suspects a fault.
+    /// Path checks cost 20 KB each, so they are frequent only while some member suspects a fault.
     fn is_path_check_due(&mut self, is_worried: bool) -> bool {
         let interval = if is_worried || self.peers.is_any_worried() {
             self.election / 2

@@ -1,7 +1,7 @@
 //! What this member knows of each peer: its last report, and whether the path to it carries large packets.
 //!
 //! Reports are small, so they pass where entries do not. A *path check* sends more than a jumbo frame in each direction
-//! over a new connection. One end's check is enough, because a firewall may let only one end connect.
+//! over a separate connection. One end's check is enough, because a firewall may let only one end connect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,6 @@ struct Peer {
     /// When the oldest path check since the last successful one began.
     checking_since: Option<Duration>,
     is_checked: bool,
-    unreached_since: Option<Duration>,
     /// Its process has exited.
     is_gone: bool,
 }
@@ -52,9 +51,6 @@ impl Peers {
             }
             let peer = self.peers.entry(id).or_default();
             peer.is_checked &= peer.checking_since.is_none_or(|since| clock < since + self.election);
-            let is_reached = self.reaches(id);
-            let peer = self.peers.entry(id).or_default();
-            peer.unreached_since = (!is_reached).then(|| peer.unreached_since.unwrap_or(clock));
         }
     }
 
@@ -81,6 +77,13 @@ impl Peers {
         }
     }
 
+    /// This is as good as a path check.
+    pub fn large_message_passed(&mut self, id: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            (peer.checking_since, peer.is_checked) = (None, true);
+        }
+    }
+
     pub fn gone(&mut self, id: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             (peer.is_gone, peer.is_checked) = (true, false);
@@ -96,11 +99,11 @@ impl Peers {
         self.peers.get(&id)?.report.as_ref()
     }
 
-    /// The peer's last report, if it is at most an election timeout old. The peer's timeout may be longer than ours.
+    /// The peer's last report, if it is no older than the peer's election timeout, so that all members agree on it.
     pub fn fresh(&self, id: u64) -> Option<&Report> {
         let peer = self.peers.get(&id).filter(|peer| !peer.is_gone)?;
         let age = self.clock.saturating_sub(peer.heard_at);
-        peer.report.as_ref().filter(|report| age <= self.election.max(report.election()))
+        peer.report.as_ref().filter(|report| age <= report.election())
     }
 
     /// The fresh report of a peer that also hears this member.
@@ -117,12 +120,6 @@ impl Peers {
                 .in_contact(id)
                 .is_some_and(|report| peer.is_checked || report.checked.contains(&self.own_id)),
         }
-    }
-
-    /// For how long a peer of known status has not been reached.
-    pub fn unreached_for(&self, id: u64) -> Option<Duration> {
-        let peer = self.peers.get(&id).filter(|peer| peer.report.is_some())?;
-        Some(self.clock - peer.unreached_since?)
     }
 
     pub fn hears_unreached(&self) -> bool {

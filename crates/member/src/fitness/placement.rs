@@ -281,7 +281,10 @@ impl Fitness {
                 is_forced: false,
             }));
         }
-        let is_willing = |other: &Candidate<'_>| other.report.priority > 0 && !other.report.is_slow;
+        let is_willing = |other: &Candidate<'_>| {
+            let is_distant = other.report.election() >= 2 * self.election && other.report.priority <= own;
+            other.report.priority > 0 && !other.report.is_slow && !is_distant
+        };
         let is_as_good = |other: &Candidate<'_>, calm: Duration| {
             is_willing(other)
                 && other.is_ready

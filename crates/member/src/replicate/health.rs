@@ -6,9 +6,13 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use bytes::Bytes;
 use raft::Role;
+use world::recovery::{RecoveryPath, mark};
 
 use super::{Effect, Effects, LogAck, PeerStatus, Replicator};
 use crate::fitness::{Fitness, Observation, Settings, Transfer, TransferCause};
+
+/// More than a jumbo frame.
+const LARGE_WRITE_BYTES: u64 = 10_000;
 
 /// The fitness state machine, and what the replicator measures for it.
 pub(super) struct Health {
@@ -58,6 +62,7 @@ impl Replicator {
             is_settled_leader: self.role == Role::Leader && self.knows_commit_index() && self.has_accepting_leader(),
             sync_wait: self.intervals.tick * self.wal_writes.oldest_ticks(),
             forward_wait: forwarded_at.map_or(Duration::ZERO, |at| self.now.saturating_sub(at)),
+            has_forwarded_large_write: self.backlog.window.largest_logged > LARGE_WRITE_BYTES,
             scheduling_delay: self.progress.scheduling_delay(),
         }
     }
@@ -68,6 +73,7 @@ impl Replicator {
         }
         self.note_applied();
         let seen = self.observe();
+        self.backlog.window.largest_logged = 0;
         let Some(Health { fitness, .. }) = &mut self.health else { return };
         let actions = fitness.tick(&seen);
         self.progress.set_fitness(fitness.verdict(), fitness.is_quorum_gone(&seen));
@@ -135,12 +141,14 @@ impl Replicator {
         }
     }
 
-    /// Transfers leadership because a disk has stalled. Returns false if fitness is not to be used for that.
-    pub(super) fn transfer_for_stalled_disk(&mut self, effects: &mut Effects) -> bool {
-        let Some(fitness) = self.fitness().filter(|fitness| fitness.steps_aside()) else {
-            return false;
+    /// Transfers leadership because a disk has stalled.
+    pub(super) fn transfer_for_stalled_disk(&mut self, effects: &mut Effects) {
+        let target = match self.fitness().filter(|fitness| fitness.steps_aside()) {
+            Some(fitness) => fitness.relief(&self.observe()),
+            None => self.longest_active_log(),
         };
-        if let Some(target) = fitness.relief(&self.observe()) {
+        if let Some(target) = target {
+            mark(RecoveryPath::LeadershipGivenAway);
             let transfer = Transfer {
                 target,
                 cause: TransferCause::StalledDisk,
@@ -148,7 +156,6 @@ impl Replicator {
             };
             self.start_transfer(transfer, effects);
         }
-        true
     }
 
     fn start_transfer(&mut self, transfer: Transfer, effects: &mut Effects) {

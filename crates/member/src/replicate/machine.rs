@@ -220,10 +220,14 @@ impl Replicator {
         }
         let try_again = self.ticks.is_multiple_of(u64::from(self.intervals.election));
         self.tick_fitness(effects);
-        let is_leaving = self.removed && self.has_accepting_leader();
-        if self.role == Role::Leader && (is_leaving || stalled && try_again && !self.transfer_for_stalled_disk(effects))
-        {
-            self.transfer_leadership();
+        if self.role == Role::Leader && self.removed && self.has_accepting_leader() {
+            // It would only keep the others from electing a new leader.
+            if let Some(target) = self.longest_active_log() {
+                mark(RecoveryPath::LeadershipGivenAway);
+                self.node.transfer_leader(target.0);
+            }
+        } else if self.role == Role::Leader && stalled && try_again {
+            self.transfer_for_stalled_disk(effects);
         }
         // Retry the proposals that could not be sent: the leader may be reachable again.
         self.propose_deferred(effects);
@@ -248,18 +252,14 @@ impl Replicator {
         self.leaving || self.removed
     }
 
-    /// Transfers leadership to the active voter with the longest Raft log. A leader does so when its disk stalls, or
-    /// after its removal, when it would only keep the others from electing a new one.
-    fn transfer_leadership(&mut self) {
+    /// The other active voter with the longest Raft log.
+    pub(super) fn longest_active_log(&self) -> Option<MemberId> {
         let status = self.status();
         let healthy = status
             .peers
             .iter()
             .filter(|peer| peer.is_active && !peer.is_learner && peer.id != self.member);
-        if let Some(best) = healthy.max_by_key(|peer| peer.matched) {
-            mark(RecoveryPath::LeadershipGivenAway);
-            self.node.transfer_leader(best.id.0);
-        }
+        healthy.max_by_key(|peer| peer.matched).map(|peer| peer.id)
     }
 
     fn database_stalled(&mut self, effects: &mut Effects) {
@@ -267,9 +267,7 @@ impl Replicator {
         if self.role == Role::Leader && self.ticks >= self.next_stall_transfer {
             // If every disk is stalled, leadership must not move at every tick.
             self.next_stall_transfer = self.ticks + self.intervals.request;
-            if !self.transfer_for_stalled_disk(effects) {
-                self.transfer_leadership();
-            }
+            self.transfer_for_stalled_disk(effects);
         }
     }
 

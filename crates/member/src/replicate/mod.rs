@@ -212,7 +212,7 @@ pub enum Effect {
     Elected(Election),
     /// Send this to all peers that accept reports. It may be lost.
     Report(Box<Report>),
-    /// Exchange large packets with each peer over a new connection, and report a success with [`Input::PathChecked`].
+    /// Exchange large packets with each peer over a separate connection, and report a success with [`Input::PathChecked`].
     CheckPaths,
     /// This member's fitness has changed.
     Verdict(Verdict),

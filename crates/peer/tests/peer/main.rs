@@ -4,6 +4,7 @@ mod captured_requests;
 mod captured_streams;
 mod captures;
 mod loopback;
+mod notes;
 mod rejections;
 mod snapshots;
 mod stream_codecs;

@@ -34,6 +34,8 @@ pub struct Recorder {
     pub unreachable: Mutex<HashMap<u64, u64>>,
     pub gone: Mutex<Vec<MemberId>>,
     pub unsent: Mutex<Vec<Message>>,
+    pub notes: Mutex<Vec<(MemberId, Bytes)>>,
+    pub checked: Mutex<Vec<(MemberId, bool)>>,
     pub verdicts: Mutex<HashMap<u64, StreamVerdict>>,
     /// If set, `process` fails with this error.
     pub refusal: Mutex<Option<Refusal>>,
@@ -87,6 +89,14 @@ impl Host for RecordingHost {
 
     fn report_gone(&self, id: MemberId) {
         self.0.gone.lock().push(id);
+    }
+
+    fn note(&self, from: MemberId, note: Bytes) {
+        self.0.notes.lock().push((from, note));
+    }
+
+    fn path_checked(&self, peer: MemberId, accepts_notes: bool) {
+        self.0.checked.lock().push((peer, accepts_notes));
     }
 
     fn unsent(&self, proposal: Message) {

@@ -179,7 +179,11 @@ impl Node {
     /// Notes that an unfit member serves a call that needs no quorum.
     pub(crate) fn admit_local(&self, caller: &Caller) {
         if let Caller::Grpc(context) = caller {
-            self.redirects.redirector.lock().serve(identify(&context.connection));
+            let (mut redirector, connection) = (self.redirects.redirector.lock(), identify(&context.connection));
+            if !context.metadata.is_grpc_go() {
+                redirector.release(connection);
+            }
+            redirector.serve(connection);
         }
     }
 

@@ -38,7 +38,9 @@ pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
     if before.cause() == Some(cause) {
         return;
     }
-    let message = if node.steps_aside() {
+    let message = if node.cluster().is_local_learner() {
+        "this member is unfit; run etcdctl doctor"
+    } else if node.steps_aside() {
         if before == Verdict::Fit {
             node.metrics().step_asides_total.with(&[cause.name()]).inc();
         }

@@ -8,7 +8,7 @@
 //! Invariants:
 //!
 //! - No call is refused twice, because the client would report the second refusal as an error.
-//! - Only a connection that follows a GOAWAY is held. All others, such as a probe's, are served at once.
+//! - Each GOAWAY holds at most one connection: the next from that address and certificate, if it comes at once.
 //! - A call that works without a quorum is never refused.
 //! - A degraded member refuses only calls that the client certainly retries.
 
@@ -19,8 +19,8 @@ use super::Verdict;
 
 /// The handshake's delay after a refusal: long enough for the retry to pick another connection, if there is one.
 const CHECK_HOLD: Duration = Duration::from_millis(100);
-/// How long the connection is then open, for the refused call to return. clientv3 reopens a watch within 100 ms.
-const CHECK_WINDOW: Duration = Duration::from_millis(200);
+/// How long the connection is then open, for the refused call to return.
+const CHECK_WINDOW: Duration = Duration::from_millis(100);
 /// The successive delays for a client that has shown an alternative. grpc-go would back off after 20 s.
 const PARK_HOLDS: [Duration; 4] = [
     Duration::from_millis(400),
@@ -28,6 +28,9 @@ const PARK_HOLDS: [Duration; 4] = [
     Duration::from_millis(6400),
     Duration::from_secs(15),
 ];
+/// A degraded member uses only the first of those delays. Behind a proxy, a delay can hit another client, whose calls
+/// would have succeeded.
+const DEGRADED_PARK_HOLDS: usize = 2;
 const PARK_WINDOW: Duration = Duration::from_millis(25);
 /// grpc-go reconnects immediately after a GOAWAY. A later connection is taken to be another client's.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -137,7 +140,12 @@ impl Redirector {
             _ if last.has_served => None,
             _ => {
                 visit.parks += 1;
-                Some((PARK_HOLDS[last.parks.min(PARK_HOLDS.len() - 1)], PARK_WINDOW))
+                let holds = if self.verdict.is_stalled() {
+                    PARK_HOLDS.len()
+                } else {
+                    DEGRADED_PARK_HOLDS
+                };
+                Some((PARK_HOLDS[last.parks.min(holds - 1)], PARK_WINDOW))
             }
         };
         visit.window_ends = hold.map(|(delay, window)| now + delay + window);
@@ -154,6 +162,9 @@ impl Redirector {
 
     /// Decides on a call that was told to wait, or that runs and can be repeated: a read or a stream.
     pub fn reconsider(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
+        if !call.can_be_held {
+            self.release(connection);
+        }
         let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.get(&connection).copied().unwrap_or_default();
         let stays = visit.stays_since.is_some_and(|since| !is_stalled || now < since + STAY_TIMEOUT);
@@ -195,9 +206,19 @@ impl Redirector {
         }
     }
 
+    /// The connection is not grpc-go's, so a hold that it got was meant for another client.
+    pub fn release(&mut self, connection: Connection) {
+        if let Some(visit) = self.visits.get_mut(&connection) {
+            visit.window_ends = None;
+        }
+    }
+
     /// The window of a held connection has ended. Returns whether to send GOAWAY.
     pub fn expire(&mut self, now: Duration, connection: Connection) -> bool {
-        let is_drained = self.visits.get(&connection).is_some_and(|visit| visit.stays_since.is_none());
+        let is_drained = self
+            .visits
+            .get(&connection)
+            .is_some_and(|visit| visit.window_ends.is_some() && visit.stays_since.is_none());
         if is_drained {
             self.drain(now, connection);
         }

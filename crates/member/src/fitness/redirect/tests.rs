@@ -36,10 +36,10 @@ fn a_client_whose_call_returns_stays() {
     for verdict in [STALLED, DEGRADED] {
         let mut redirector = checking(verdict);
         let queued = call(2, 50);
-        assert_eq!(redirector.call(ms(102), connection(2), queued), Decision::WaitUntil(ms(301)));
+        assert_eq!(redirector.call(ms(102), connection(2), queued), Decision::WaitUntil(ms(201)));
         assert_eq!(redirector.call(ms(103), connection(2), call(1, 2)), Decision::Serve);
         assert_eq!(redirector.reconsider(ms(104), connection(2), queued), Decision::Serve);
-        assert!(!redirector.expire(ms(301), connection(2)));
+        assert!(!redirector.expire(ms(201), connection(2)));
         assert_eq!(redirector.call(ms(9000), connection(2), call(3, 9000)), Decision::Serve);
         let later = if verdict == STALLED { Decision::Refuse } else { Decision::Serve };
         assert_eq!(redirector.call(ms(60_000), connection(2), call(4, 60_000)), later);
@@ -49,7 +49,7 @@ fn a_client_whose_call_returns_stays() {
 #[test]
 fn a_distant_client_whose_call_returns_after_the_goaway_stays() {
     let mut redirector = checking(DEGRADED);
-    assert!(redirector.expire(ms(301), connection(2)));
+    assert!(redirector.expire(ms(201), connection(2)));
     assert_eq!(redirector.call(ms(400), connection(2), call(1, 0)), Decision::Serve);
     redirector.close(connection(2));
     assert_eq!(redirector.connect(ms(700), connection(3)), None);
@@ -58,8 +58,13 @@ fn a_distant_client_whose_call_returns_after_the_goaway_stays() {
 
 #[test]
 fn a_client_with_another_endpoint_is_held_ever_longer() {
-    let mut redirector = checking(STALLED);
-    let (mut now, mut holds) = (ms(301), Vec::new());
+    assert_eq!(holds(STALLED), [400, 1600, 6400, 15_000, 15_000]);
+    assert_eq!(holds(DEGRADED), [400, 1600, 1600, 1600, 1600]);
+}
+
+fn holds(verdict: Verdict) -> Vec<u128> {
+    let mut redirector = checking(verdict);
+    let (mut now, mut holds) = (ms(201), Vec::new());
     for id in 3..8 {
         assert!(redirector.expire(now, connection(id - 1)));
         redirector.close(connection(id - 1));
@@ -67,14 +72,25 @@ fn a_client_with_another_endpoint_is_held_ever_longer() {
         holds.push(hold.delay.as_millis());
         now += hold.delay + hold.window;
     }
-    assert_eq!(holds, [400, 1600, 6400, 15_000, 15_000]);
+    holds
+}
+
+#[test]
+fn a_hold_that_hits_another_kind_of_client_is_not_repeated() {
+    let mut redirector = checking(DEGRADED);
+    let other = Call {
+        can_be_held: false,
+        ..call(2, 100)
+    };
+    assert_eq!(redirector.call(ms(102), connection(2), other), Decision::Serve);
+    assert!(!redirector.expire(ms(201), connection(2)));
 }
 
 #[test]
 fn a_parked_client_that_was_waiting_is_checked_again() {
     let mut redirector = checking(STALLED);
-    redirector.expire(ms(301), connection(2));
-    redirector.connect(ms(302), connection(3));
+    redirector.expire(ms(201), connection(2));
+    redirector.connect(ms(202), connection(3));
     assert_eq!(redirector.call(ms(730), connection(3), call(2, 400)), Decision::Refuse);
     assert_eq!(redirector.connect(ms(731), connection(4)).map(|hold| hold.delay), Some(CHECK_HOLD));
     assert_eq!(redirector.call(ms(832), connection(4), call(2, 400)), Decision::Serve);
@@ -83,8 +99,8 @@ fn a_parked_client_that_was_waiting_is_checked_again() {
 #[test]
 fn a_parked_client_that_reads_locally_is_released() {
     let mut redirector = checking(STALLED);
-    redirector.expire(ms(301), connection(2));
-    redirector.connect(ms(302), connection(3));
+    redirector.expire(ms(201), connection(2));
+    redirector.connect(ms(202), connection(3));
     redirector.serve(connection(3));
     redirector.expire(ms(727), connection(3));
     assert_eq!(redirector.connect(ms(728), connection(4)), None);
@@ -109,9 +125,9 @@ fn an_equal_call_is_not_taken_for_a_retry() {
 fn only_a_connection_that_follows_a_goaway_is_held() {
     let mut redirector = checking(STALLED);
     assert_eq!(redirector.connect(ms(2), connection(3)), None, "one for each GOAWAY");
-    redirector.expire(ms(301), connection(2));
-    assert_eq!(redirector.connect(ms(302), Connection { client: 8, id: 4 }), None, "another client");
-    assert_eq!(redirector.connect(ms(1400), connection(5)), None, "too late");
+    redirector.expire(ms(201), connection(2));
+    assert_eq!(redirector.connect(ms(202), Connection { client: 8, id: 4 }), None, "another client");
+    assert_eq!(redirector.connect(ms(1300), connection(5)), None, "too late");
 }
 
 #[test]

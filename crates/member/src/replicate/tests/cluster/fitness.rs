@@ -29,6 +29,8 @@ pub(super) struct Gray {
     /// The latency of each member's syncs, if any.
     sync_time: Vec<Duration>,
     syncing: Vec<(Duration, usize, crate::replicate::LogAck)>,
+    /// Path checks fail although the streams work, as in a DNS outage after the prober has lost its connection.
+    fails_checks: bool,
     is_idle: bool,
     transfers: Vec<(Duration, TransferCause)>,
     /// Each verdict other than `Fit`, with the member's position.
@@ -76,6 +78,7 @@ impl TestCluster {
                 let peers = peers.filter(|to| !self.gray.loses(at, *to, false));
                 inputs.extend(peers.map(|to| (to, Input::Report(id(at), report.clone()))));
             }
+            Effect::CheckPaths if self.gray.fails_checks => {}
             Effect::CheckPaths => {
                 let peers = peers.filter(|to| !self.gray.loses(at, *to, true) && !self.gray.loses(*to, at, true));
                 inputs.extend(peers.map(|to| (at, Input::PathChecked(id(to), self.members[to].health.is_some()))));
@@ -153,7 +156,7 @@ fn write(id: u64, now: Duration) -> Input {
         origin: Origin::default(),
         deadline: now + 3 * SECOND,
         submitted: now,
-        content: Content::Request(header, Body::Put, Bytes::from_static(&[0; 2000])),
+        content: Content::Request(header, Body::Put, Bytes::from_static(&[0; 12_000])),
     }])
 }
 
@@ -400,4 +403,31 @@ fn candidates_that_disagree_about_their_order_elect_a_leader() {
     cluster.kill(0);
     cluster.run(SECOND / 2);
     assert_ne!(cluster.leader(), 0);
+}
+
+#[test]
+fn a_member_whose_writes_work_is_fit_whatever_its_path_checks_say() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    cluster.gray.fails_checks = true;
+    cluster.run(15 * SECOND);
+    cluster.gray.narrow = vec![(2, 0)];
+    cluster.run(SECOND / 5);
+    cluster.gray.narrow.clear();
+    cluster.run(60 * SECOND);
+    cluster.assert_no_action();
+}
+
+#[test]
+fn a_silent_follower_does_not_move_leadership_to_a_member_with_a_long_timeout() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    let distant = Start {
+        election_ticks: 50,
+        ..cluster.disk(2)
+    };
+    cluster.restart(2, distant);
+    cluster.members[2].enable_fitness(DEFAULT.unwrap());
+    cluster.run(10 * SECOND);
+    cluster.partitioned[1] = true;
+    cluster.run(30 * SECOND);
+    assert_eq!((cluster.leader(), cluster.causes()), (0, vec![]));
 }

@@ -1,0 +1,119 @@
+//! An unfit member, as its clients and probes see it. `tests/go/cmd/gray` covers grpc-go and network faults.
+
+use std::time::Duration;
+
+use api::pb::etcdserverpb as pb;
+use api::pb::health::health_check_response::ServingStatus;
+use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
+
+use testkit::cluster::{Cluster, RANGE};
+use testkit::member::MemberSpec;
+use testkit::requests::http;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
+
+const UNFIT: &str = "this member is unfit";
+
+fn get(cluster: &Cluster, index: usize, path: &str) -> String {
+    http(
+        &format!("127.0.0.1:{}", cluster.specs[index].client_port),
+        &format!("GET {path} HTTP/1.1"),
+    )
+    .unwrap_or_default()
+}
+
+async fn grpc_health(cluster: &Cluster, index: usize) -> ServingStatus {
+    let response: HealthCheckResponse = cluster
+        .call(index, "/grpc.health.v1.Health/Check", &HealthCheckRequest::default())
+        .await;
+    response.status()
+}
+
+/// Freezes the other two, so that the first member cannot tell a lost quorum from its own isolation.
+async fn isolate_first(cluster: &Cluster) {
+    for index in 0..3 {
+        cluster.put(index, "key", "value").await;
+    }
+    cluster.freeze(1);
+    cluster.freeze(2);
+    wait_for_log(cluster.members[0].as_ref().unwrap(), UNFIT, 1).await;
+}
+
+async fn linearizable_read(cluster: &Cluster, index: usize) -> Result<pb::RangeResponse, String> {
+    let request = pb::RangeRequest {
+        key: "key".into(),
+        ..pb::RangeRequest::default()
+    };
+    cluster.try_call(index, RANGE, &request).await
+}
+
+#[tokio::test]
+async fn an_isolated_member_refuses_only_what_needs_a_quorum_and_recovers() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    isolate_first(&cluster).await;
+    assert!(linearizable_read(&cluster, 0).await.unwrap_err().contains("REFUSED_STREAM"));
+    assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("value"));
+    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::NotServing);
+    assert!(get(&cluster, 0, "/readyz").contains("[-]fitness failed: no-quorum"));
+    assert!(get(&cluster, 0, "/livez").contains("ok"));
+    assert!(get(&cluster, 0, "/metrics").contains("quorate_step_asides_total{cause=\"no-quorum\"} 1"));
+    cluster.thaw(1);
+    cluster.thaw(2);
+    wait_for_log(cluster.members[0].as_ref().unwrap(), "this member is fit again", 1).await;
+    cluster.put(0, "key", "later").await;
+    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_isolated_member_keeps_its_clients_without_the_feature_gate() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);
+    isolate_first(&cluster).await;
+    assert!(linearizable_read(&cluster, 0).await.unwrap_err().contains("request timed out"));
+    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
+}
+
+#[tokio::test]
+async fn health_checks_behave_as_in_etcd_when_the_other_members_have_exited() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    for index in 0..3 {
+        cluster.put(index, "key", "value").await;
+    }
+    cluster.kill(1);
+    cluster.kill(2);
+    let is_unfit = async || ensure(get(&cluster, 0, "/metrics").contains("cause=\"no-quorum\"} 1"), "it is fit");
+    until(is_unfit, || cluster.log(0)).await;
+    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
+}
+
+#[tokio::test]
+async fn the_replication_lag_grows_while_a_member_is_cut_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    let lag = || {
+        let metrics = get(&cluster, 0, "/metrics");
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("quorate_replication_lag_seconds "))?;
+        Duration::try_from_secs_f64(value.parse().ok()?).ok()
+    };
+    let second = Duration::from_secs(1);
+    until(async || ensure(lag().is_some_and(|lag| lag < second), "it lags"), || cluster.log(0)).await;
+    isolate_first(&cluster).await;
+    assert!(lag().is_some_and(|lag| lag >= 2 * second), "{:?}", lag());
+}
+
+#[test]
+fn invalid_placement_flags_are_rejected() {
+    for (flag, message) in [
+        ("--leader-priority=101", "--leader-priority must be from 0 to 100"),
+        ("--zone=a\tb", "--zone must have at most 253 bytes and no control character"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut member = MemberSpec::new(dir.path()).with(&[flag]).spawn();
+        assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
+        assert!(member.log_text().contains(message), "{}", member.log_text());
+    }
+}
