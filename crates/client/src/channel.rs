@@ -309,8 +309,8 @@ impl Client {
                 Err(failure) => failure,
             };
             // Like grpc-go, report only the second refusal of a call.
-            let is_transparent =
-                attempt == 0 && options.max_retries > 0 && failure.unprocessed && failure.link.is_some();
+            let is_refused = failure.unprocessed && failure.link.is_some() && failure.status.code == Code::Unavailable;
+            let is_transparent = is_refused && attempt == 0 && options.max_retries > 0;
             if let Some(observer) = options.observer.as_ref().filter(|_| !self.unobserved && !is_transparent) {
                 observer.0(&FailedAttempt {
                     path,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::{LeaseId, RaftIndex, Term};
 use parking_lot::Mutex;
 
-use crate::fitness::Verdict;
+use crate::fitness::{Outlook, Verdict};
 
 /// Indexes and term of this member.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub struct Progress {
     recorded_snapshot: AtomicU64,
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
-    fitness: Mutex<(Verdict, bool)>,
+    fitness: Mutex<(Verdict, Outlook)>,
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.
@@ -137,13 +137,12 @@ impl Progress {
         self.fitness.lock().0
     }
 
-    /// Whether so many voters are known to have exited that no member has a quorum.
-    pub fn is_quorum_gone(&self) -> bool {
+    pub fn outlook(&self) -> Outlook {
         self.fitness.lock().1
     }
 
-    pub(crate) fn set_fitness(&self, verdict: Verdict, is_quorum_gone: bool) {
-        *self.fitness.lock() = (verdict, is_quorum_gone);
+    pub(crate) fn set_fitness(&self, verdict: Verdict, outlook: Outlook) {
+        *self.fitness.lock() = (verdict, outlook);
     }
 
     /// This member has applied every write that any member acknowledged before this time. `None` if it has not caught

@@ -20,7 +20,7 @@ use api::MemberId;
 
 pub use placement::{Transfer, TransferCause};
 pub use report::Report;
-pub use verdict::{Cause, Verdict};
+pub use verdict::{Cause, Outlook, Verdict};
 
 use crate::replicate::PeerStatus;
 use pace::Pace;
@@ -152,6 +152,7 @@ pub(crate) struct Fitness {
     troubled_at: Duration,
     /// Neither a disk nor the applier is stuck.
     can_lead: bool,
+    is_retiring: bool,
     paths_checked_at: Option<Duration>,
     database_stalled_at: Option<Duration>,
     /// When a write was last overdue: forwarded and not back, or appended as the leader and not committed.
@@ -184,12 +185,17 @@ impl Fitness {
             verdict: Verdict::Fit,
             troubled_at: Duration::ZERO,
             can_lead: false,
+            is_retiring: false,
             paths_checked_at: None,
             database_stalled_at: None,
             write_overdue_at: None,
             loses_writes_since: None,
             stall: None,
         }
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        self.verdict
     }
 
     pub fn steps_aside(&self) -> bool {
@@ -231,9 +237,22 @@ impl Fitness {
         self.peers.gone(peer.0);
     }
 
-    /// Whether so many voters have exited that no member can have a quorum.
-    pub fn is_quorum_gone(&self, seen: &Observation) -> bool {
-        seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum()
+    /// The process is about to stop, so no leader may choose it any more.
+    pub fn retire(&mut self) {
+        (self.is_retiring, self.report.can_lead) = (true, false);
+    }
+
+    pub fn outlook(&self, seen: &Observation) -> Outlook {
+        let reports = seen.voters().filter_map(|id| self.peers.fresh(id));
+        if seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum() {
+            Outlook::QuorumGone
+        } else if reports.clone().count() >= seen.quorum()
+            && reports.clone().all(|report| report.is_fit && !report.is_waiting)
+        {
+            Outlook::OthersFit
+        } else {
+            Outlook::Unknown
+        }
     }
 
     pub fn tick(&mut self, seen: &Observation) -> Actions {
@@ -304,7 +323,7 @@ impl Fitness {
         let apply_wait = self.probes.apply_wait(self.clock);
         let has_entries = seen.commit > seen.applied;
         let is_stuck = seen.sync_wait.max(database_wait) >= self.election || has_entries && apply_wait >= self.election;
-        self.can_lead = self.probes.has_completed() && !is_stuck;
+        self.can_lead = self.probes.has_completed() && !is_stuck && !self.is_retiring;
         // Causes come before their effects.
         let waits = [
             (Cause::WalStalled, seen.sync_wait),
@@ -359,9 +378,11 @@ impl Fitness {
                 cause => Verdict::Stalled(cause),
             };
         }
+        // Without a peer's report, nothing shows that the stall was this member's own.
+        let is_distrusted = !was_fit && is_alone_with_it && seen.voters().any(|id| self.peers.fresh(id).is_some());
         let recovering = self
             .stall
-            .filter(|(_, at, relapses)| !was_fit && is_alone_with_it && self.clock < *at + self.recovery(*relapses));
+            .filter(|(_, at, relapses)| is_distrusted && self.clock < *at + self.recovery(*relapses));
         let cause = self.pace.slowness().or(recovering.map(|(cause, ..)| cause));
         cause.map_or(Verdict::Fit, Verdict::Degraded)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::MemberId;
 
 use super::report::{Transfers, micros};
-use super::{DEFAULT_PRIORITY, Fitness, Observation, Report, Verdict};
+use super::{DEFAULT_PRIORITY, Fitness, Observation, Report};
 use crate::replicate::PeerStatus;
 
 /// The interval between automatic transfers doubles with each one, at most this often.
@@ -293,8 +293,10 @@ impl Fitness {
                 && other.report.calm() >= calm
         };
         let by_fitness = || {
-            let is_better =
-                |other: &Candidate<'_>| other.served > served && (other.is_ready || !self.peers.reaches(other.id));
+            // With an older Raft log, a forced target would depose this leader and then lose.
+            let can_be_forced =
+                |other: &Candidate<'_>| !self.peers.reaches(other.id) && other.report.last_index >= seen.commit;
+            let is_better = |other: &Candidate<'_>| other.served > served && (other.is_ready || can_be_forced(other));
             let is_slow = self.pace.slowness().is_some();
             best(TransferCause::Reach, &|other| is_willing(other) && is_better(other))
                 .or_else(|| best(TransferCause::Slow, &|other| is_slow && is_as_good(other, self.election)))
@@ -343,19 +345,24 @@ impl Fitness {
         Some(transfer)
     }
 
-    /// The best voter to take over from this leader, which is stopping or whose disk has stalled. `None` if every voter
-    /// is known to be unable.
+    /// The best voter to take over from this leader, which is stopping. `None` if every voter is known to be unable.
     pub fn successor(&self, seen: &Observation) -> Option<MemberId> {
+        self.best_voter(seen, |member, report| report.can_lead || member.matched >= seen.commit)
+    }
+
+    /// As [`Fitness::successor`], for a leader whose disk has stalled: not a member that is known to share the fault.
+    pub fn relief(&self, seen: &Observation) -> Option<MemberId> {
+        self.best_voter(seen, |_, report| report.can_lead)
+    }
+
+    fn best_voter(&self, seen: &Observation, is_able: impl Fn(&PeerStatus, &Report) -> bool) -> Option<MemberId> {
         let judge = |member: &PeerStatus| {
             let id = member.id.0;
             let (is_fit, served) = match self.peers.last(id) {
                 None if member.is_active || self.peers.reaches(id) => (true, 0),
                 None => return None,
                 Some(_) => {
-                    let report = self
-                        .peers
-                        .fresh(id)
-                        .filter(|report| report.can_lead || member.matched >= seen.commit)?;
+                    let report = self.peers.fresh(id).filter(|report| is_able(member, report))?;
                     (
                         report.can_lead && report.is_fit,
                         report.reaches.iter().filter(|other| **other != self.id).count(),
@@ -368,16 +375,6 @@ impl Fitness {
         };
         let others = seen.members.iter().filter(|member| !member.is_learner && member.id.0 != self.id);
         others.filter_map(judge).max().map(|(_, id)| id)
-    }
-
-    /// As [`Fitness::successor`], but not a member that is known to share the fault.
-    pub fn relief(&self, seen: &Observation) -> Option<MemberId> {
-        self.successor(seen)
-            .filter(|id| self.peers.last(id.0).is_none_or(|report| report.can_lead))
-    }
-
-    pub fn verdict(&self) -> Verdict {
-        self.verdict
     }
 }
 

@@ -63,6 +63,17 @@ pub enum Verdict {
     Stalled(Cause),
 }
 
+/// What a member knows about the other voters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Outlook {
+    #[default]
+    Unknown,
+    /// A quorum of them reports that it is fit, and none that it is not.
+    OthersFit,
+    /// So many have exited that no member has a quorum.
+    QuorumGone,
+}
+
 impl Verdict {
     /// `None` if the member is fit.
     pub fn cause(self) -> Option<Cause> {

@@ -76,7 +76,7 @@ impl Replicator {
         self.backlog.window.largest_logged = 0;
         let Some(Health { fitness, .. }) = &mut self.health else { return };
         let actions = fitness.tick(&seen);
-        self.progress.set_fitness(fitness.verdict(), fitness.is_quorum_gone(&seen));
+        self.progress.set_fitness(fitness.verdict(), fitness.outlook(&seen));
         effects.extend(actions.verdict.map(Effect::Verdict));
         effects.extend(actions.report.map(|report| Effect::Report(Box::new(report))));
         effects.extend(actions.check_paths.then_some(Effect::CheckPaths));
@@ -95,10 +95,11 @@ impl Replicator {
         }
     }
 
-    /// The target must learn of the pin before it leads, or an arbiter would transfer leadership at its first tick.
-    pub(super) fn pin_leader(&mut self, target: MemberId, effects: &mut Effects) {
+    /// Changes the fitness state, and tells the peers before a transfer that follows. Otherwise an arbiter that takes
+    /// over would act on the old state at its first tick.
+    pub(super) fn announce(&mut self, effects: &mut Effects, change: impl FnOnce(&mut Fitness)) {
         let Some(Health { fitness, .. }) = &mut self.health else { return };
-        fitness.pin(target);
+        change(fitness);
         effects.extend(fitness.repeat_report().map(|report| Effect::Report(Box::new(report))));
     }
 

@@ -151,6 +151,8 @@ pub enum Input {
     TransferLeader(MemberId),
     /// An operator wants this member to lead, whatever the priorities are.
     PinLeader(MemberId),
+    /// The process will shut down after it has transferred leadership and drained its clients.
+    Retire,
     /// A peer's [`Effect::Report`].
     Report(MemberId, Box<Report>),
     /// A path check to this peer has passed; true if the peer is one that sends reports.

@@ -16,10 +16,11 @@ use crate::node::Node;
 /// As in etcd, the only known service name is the empty one, which stands for the whole server.
 const SERVICES: [&str; 1] = [""];
 
+/// A degraded member is still serving: a client that follows this status would not use it even as its only endpoint.
 fn status(node: &Node) -> HealthCheckResponse {
     let status = match node.health_verdict() {
-        Verdict::Fit => ServingStatus::Serving,
-        _ => ServingStatus::NotServing,
+        Verdict::Fit | Verdict::Degraded(_) => ServingStatus::Serving,
+        Verdict::Stalled(_) => ServingStatus::NotServing,
     };
     HealthCheckResponse { status: status as i32 }
 }

@@ -7,7 +7,7 @@ use member::fitness::Verdict;
 
 use super::{Method, decode, kv};
 use crate::auth::Caller;
-use crate::node::Node;
+use crate::node::{Node, Redirectable};
 
 /// Whether a call is worth sending elsewhere. All others work without a quorum, or concern this very member. A malformed
 /// request stays too, so that its handler reports it.
@@ -36,21 +36,24 @@ fn needs_quorum(method: Method, message: &Bytes) -> bool {
 /// The client must retry the call on another member.
 pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message: &Bytes) -> Result<(), Status> {
     if needs_quorum(method, message) {
-        return node.admit(caller, &name(method), message).await;
+        return node.admit(Redirectable { caller, method, message }).await;
     }
     node.admit_local(caller);
     Ok(())
 }
 
-fn name(method: Method) -> String {
-    format!("{method:?}")
-}
-
 /// Completes when a read that still waits for its read index must be retried on another member.
 pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8]) -> Status {
     let is_grpc = matches!(caller, Caller::Grpc(_));
-    node.displaced(caller, (&name(Method::Range), message), |verdict| is_grpc && verdict.is_stalled())
-        .await
+    node.displaced(
+        Redirectable {
+            caller,
+            method: Method::Range,
+            message,
+        },
+        |verdict| is_grpc && verdict.is_stalled(),
+    )
+    .await
 }
 
 /// Whether a stream is to be ended. clientv3 reopens watches and keep-alives by itself. Another client would report an
@@ -69,7 +72,13 @@ fn is_movable(method: Method, caller: &Caller, verdict: Verdict) -> bool {
 /// As [`admit`], for a new stream.
 pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -> Result<(), Status> {
     if is_movable(method, caller, node.progress().verdict()) {
-        return node.admit(caller, &name(method), &[]).await;
+        return node
+            .admit(Redirectable {
+                caller,
+                method,
+                message: &[],
+            })
+            .await;
     }
     node.admit_local(caller);
     Ok(())
@@ -77,6 +86,13 @@ pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -
 
 /// Completes when a running stream must end, so that its client reopens it on another member.
 pub(super) async fn displaced_stream(node: &Node, caller: &Caller, method: Method) -> Status {
-    node.displaced(caller, (&name(method), &[]), |verdict| is_movable(method, caller, verdict))
-        .await
+    node.displaced(
+        Redirectable {
+            caller,
+            method,
+            message: &[],
+        },
+        |verdict| is_movable(method, caller, verdict),
+    )
+    .await
 }

@@ -38,7 +38,7 @@ pub async fn serve(
     responses: Responses,
     displaced: impl Future<Output = Status>,
 ) -> Result<(), Status> {
-    let (mut displaced, first_revision) = (std::pin::pin!(displaced), node.store().revision());
+    let (mut displaced, mut first_revision) = (std::pin::pin!(displaced), node.store().revision());
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
     let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
@@ -75,7 +75,10 @@ pub async fn serve(
                     }
                     let request = decode::<WatchRequest>(message.clone())?;
                     let permitted = sender.permissions.check(&node, &request).await;
-                    if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
+                    if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+                        if create.start_revision > 0 {
+                            first_revision = first_revision.min(create.start_revision);
+                        }
                         node.audit_stream(Method::Watch, &caller, &message, &permitted);
                     }
                     match permitted {

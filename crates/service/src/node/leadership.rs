@@ -152,6 +152,12 @@ impl Node {
         }
     }
 
+    /// Transfers leadership before a shutdown, and keeps it from coming back during the drain.
+    pub(crate) async fn retire(&self) {
+        self.raft.execute(RaftCommand::Input(Input::Retire));
+        self.transfer_leadership().await;
+    }
+
     /// Waits for a response from the leader; `None` once another member leads, as a frozen leader never responds.
     pub(super) async fn while_led_by<T>(&self, leader: MemberId, response: impl Future<Output = T>) -> Option<T> {
         let mut response = std::pin::pin!(response);

@@ -55,7 +55,7 @@ use propose::Proposals;
 pub(crate) use quotas::excess_action;
 use read::Reads;
 use redirects::Redirects;
-pub(crate) use redirects::unfit_error;
+pub(crate) use redirects::{Redirectable, unfit_error};
 
 /// Request limits and timeouts, from the flags.
 #[derive(Clone, Debug)]
@@ -215,7 +215,7 @@ impl Node {
             },
             proposals: Proposals::default(),
             reads: Reads::default(),
-            redirects: Redirects::new(config.feature_gates.is_on("StepAside")),
+            redirects: Redirects::new(config.feature_gates.is_on("StepAside"), config.request_timeout()),
             compactions: watch::Sender::default(),
             removed: Notify::new(),
             leaving: watch::Sender::default(),

@@ -1,23 +1,25 @@
 //! Drives `member::fitness::redirect` for the client connections, and tells handlers of this member's fitness.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use api::methods::Method;
 use api::{Code, Status};
 use gateway::Peer;
 use http2::BoxFuture;
-use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector};
-use member::fitness::{Cause, Verdict};
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
+use member::fitness::{Cause, Outlook, Verdict};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
 
 use super::Node;
 use crate::auth::Caller;
 
 /// How often a call that waits for a decision asks again.
-const DECISION_POLL: Duration = Duration::from_millis(10);
+const DECISION_POLL: Duration = Duration::from_millis(20);
 /// How often an unfit member reconsiders the streams that it still serves.
 const UNFIT_POLL: Duration = Duration::from_secs(1);
 
@@ -28,15 +30,18 @@ pub(super) struct Redirects {
     is_unfit: AtomicBool,
     verdict: watch::Sender<Verdict>,
     redirector: Mutex<Redirector>,
+    /// For each open connection, the signal to send GOAWAY.
+    drains: Mutex<BTreeMap<Connection, Arc<Notify>>>,
 }
 
 impl Redirects {
-    pub(super) fn new(is_enabled: bool) -> Redirects {
+    pub(super) fn new(is_enabled: bool, request_timeout: Duration) -> Redirects {
         Redirects {
             is_enabled,
             is_unfit: AtomicBool::new(false),
             verdict: watch::Sender::default(),
-            redirector: Mutex::default(),
+            redirector: Mutex::new(Redirector::new(request_timeout)),
+            drains: Mutex::default(),
         }
     }
 }
@@ -50,12 +55,27 @@ fn identify(connection: &http2::Connection) -> Connection {
     }
 }
 
+/// An HTTP proxy passes its client's user agent on, but does not retry like that client.
+fn is_grpc_go(metadata: &http2::Metadata) -> bool {
+    metadata.is_grpc_go() && !metadata.iter().any(|(name, _)| name == "via" || name.starts_with(b"x-forwarded-"))
+}
+
+/// A call, as far as it matters for sending it elsewhere.
+#[derive(Clone, Copy)]
+pub(crate) struct Redirectable<'a> {
+    pub caller: &'a Caller,
+    pub method: Method,
+    /// Empty for a stream that begins without one.
+    pub message: &'a [u8],
+}
+
 /// Tells the redirector when a connection has closed.
 struct OpenConnection(Arc<Node>, Connection);
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.redirects.redirector.lock().close(self.1);
+        self.0.redirects.drains.lock().remove(&self.1);
     }
 }
 
@@ -89,7 +109,7 @@ impl Node {
 
     /// The verdict for health checks. If no member can have a quorum, they behave as in etcd.
     pub(crate) fn health_verdict(&self) -> Verdict {
-        if self.progress().is_quorum_gone() {
+        if self.progress().outlook() == Outlook::QuorumGone {
             Verdict::Fit
         } else {
             *self.redirects.verdict.borrow()
@@ -113,46 +133,68 @@ impl Node {
 
     /// Implements [`http2::Service::connect`].
     pub(crate) fn hold_connection(self: &Arc<Node>, connection: &http2::Connection) -> BoxFuture<BoxFuture<()>> {
-        let open = OpenConnection(self.clone(), identify(connection));
+        let (open, drain) = (OpenConnection(self.clone(), identify(connection)), Arc::new(Notify::new()));
+        self.redirects.drains.lock().insert(open.1, drain.clone());
         let hold = self
             .is_redirecting()
-            .then(|| self.redirects.redirector.lock().connect(self.now(), open.1));
+            .then(|| self.redirector().connect(self.now(), open.1))
+            .flatten();
         Box::pin(async move {
-            let hold = hold.flatten();
             if let Some(hold) = hold {
                 let mut verdict = open.0.redirects.verdict.subscribe();
-                let _ = tokio::time::timeout(hold.delay, verdict.wait_for(|verdict| *verdict == Verdict::Fit)).await;
+                let was_stalled = verdict.borrow().is_stalled();
+                let has_improved = |verdict: &Verdict| *verdict == Verdict::Fit || was_stalled && !verdict.is_stalled();
+                let _ = tokio::time::timeout(hold.delay, verdict.wait_for(has_improved)).await;
             }
             let drained: BoxFuture<()> = Box::pin(async move {
                 let OpenConnection(node, connection) = &open;
                 if let Some(hold) = hold {
                     tokio::time::sleep(hold.window).await;
-                    if node.redirects.redirector.lock().expire(node.now(), *connection) {
+                    if node.redirector().expire(node.now(), *connection) {
                         return;
                     }
                 }
-                std::future::pending().await
+                drain.notified().await;
             });
             drained
         })
     }
 
+    fn redirector(&self) -> MutexGuard<'_, Redirector> {
+        let are_others_fit = self.progress().outlook() == Outlook::OthersFit;
+        let mut redirector = self.redirects.redirector.lock();
+        redirector.set_others_fit(are_others_fit);
+        redirector
+    }
+
     /// Describes a gRPC call to the redirector. `None` for other callers, which cannot be told to retry.
-    fn describe(&self, caller: &Caller, method: &str, message: &[u8]) -> Option<(Connection, Call)> {
+    fn describe(&self, Redirectable { caller, method, message }: Redirectable<'_>) -> Option<(Connection, Call)> {
         let Caller::Grpc(context) = caller else { return None };
+        let is_read = matches!(method, Method::Range | Method::RangeStream | Method::Watch | Method::LeaseKeepAlive);
+        // Both clientv3 and our own client send their version. Only clientv3 uses grpc-go.
+        let is_own_client = caller.client_version().is_some() && !context.metadata.is_grpc_go();
         let call = Call {
-            digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((method, message)),
+            digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((format!("{method:?}"), message)),
+            arrived: self.now(),
             deadline: caller
                 .deadline()
                 .map(|at| self.now() + at.saturating_duration_since(Instant::now())),
-            can_be_held: context.metadata.is_grpc_go(),
-            is_retried: message.len() <= MAX_RETRIED_BYTES,
+            can_be_held: is_grpc_go(&context.metadata),
+            retries: match message.len() {
+                _ if is_own_client => Retries::Many,
+                bytes if bytes > MAX_RETRIED_BYTES => Retries::Never,
+                _ if is_read => Retries::Many,
+                _ => Retries::Once,
+            },
         };
         Some((identify(&context.connection), call))
     }
 
-    /// The refusal that a decision calls for, if any.
-    fn refusal(&self, decision: Decision) -> Option<Status> {
+    /// Carries out a decision. Returns the refusal that it calls for, if any.
+    fn carry_out(&self, connection: Connection, decision: Decision) -> Option<Status> {
+        if decision == Decision::ServeAndDrain {
+            self.redirects.drains.lock().get(&connection)?.notify_one();
+        }
         let cause = self.redirects.verdict.borrow().cause().unwrap_or(Cause::NoQuorum);
         (decision == Decision::Refuse).then(|| {
             self.metrics.redirected_calls_total.inc();
@@ -164,23 +206,23 @@ impl Node {
     ///
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
-    pub(crate) async fn admit(&self, caller: &Caller, method: &str, message: &[u8]) -> Result<(), Status> {
-        let Some((connection, call)) = self.describe(caller, method, message) else {
+    pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
+        let Some((connection, call)) = self.describe(call) else {
             return Ok(());
         };
-        let mut decision = self.redirects.redirector.lock().call(self.now(), connection, call);
+        let mut decision = self.redirector().call(self.now(), connection, call);
         while let Decision::WaitUntil(at) = decision {
             tokio::time::sleep(at.saturating_sub(self.now()).min(DECISION_POLL)).await;
-            decision = self.redirects.redirector.lock().reconsider(self.now(), connection, call);
+            decision = self.redirector().reconsider(self.now(), connection, call);
         }
-        self.refusal(decision).map_or(Ok(()), Err)
+        self.carry_out(connection, decision).map_or(Ok(()), Err)
     }
 
     /// Notes that an unfit member serves a call that needs no quorum.
     pub(crate) fn admit_local(&self, caller: &Caller) {
         if let Caller::Grpc(context) = caller {
-            let (mut redirector, connection) = (self.redirects.redirector.lock(), identify(&context.connection));
-            if !context.metadata.is_grpc_go() {
+            let (mut redirector, connection) = (self.redirector(), identify(&context.connection));
+            if !is_grpc_go(&context.metadata) {
                 redirector.release(connection);
             }
             redirector.serve(connection);
@@ -188,20 +230,15 @@ impl Node {
     }
 
     /// Completes when a running call must end so that its client repeats it elsewhere. It must have had no effect.
-    pub(crate) async fn displaced(
-        &self,
-        caller: &Caller,
-        (method, message): (&str, &[u8]),
-        applies: impl Fn(Verdict) -> bool,
-    ) -> Status {
+    pub(crate) async fn displaced(&self, call: Redirectable<'_>, applies: impl Fn(Verdict) -> bool) -> Status {
         self.watch_fitness(|| {
             let verdict = *self.redirects.verdict.borrow();
             let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
-            let Some((connection, call)) = self.describe(caller, method, message) else {
+            let Some((connection, call)) = self.describe(call) else {
                 return Some(unfit_error(cause));
             };
-            let decision = self.redirects.redirector.lock().reconsider(self.now(), connection, call);
-            self.refusal(decision)
+            let decision = self.redirector().reconsider(self.now(), connection, call);
+            self.carry_out(connection, decision)
         })
         .await
     }

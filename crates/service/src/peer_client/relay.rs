@@ -111,13 +111,20 @@ impl Peers {
     ) -> Result<FullResponse, CallError> {
         let mut direct = std::pin::pin!(self.request(url, call, timeout));
         let delay = self.relay.sender.get().map_or(timeout, |(_, election)| *election / 4);
-        match tokio::time::timeout(delay, &mut direct).await {
-            Ok(Err(error @ CallError::Connection(_))) => self.relay.call(url, call).await.ok_or(error),
+        let mut relayed = std::pin::pin!(self.relay.call(url, call));
+        let direct = match tokio::time::timeout(delay, &mut direct).await {
             Ok(result) => result,
             Err(_) => tokio::select! {
-                result = direct => result,
-                Some(response) = self.relay.call(url, call) => Ok(response),
+                result = &mut direct => result,
+                response = &mut relayed => return match response {
+                    Some(response) => Ok(response),
+                    None => direct.await,
+                },
             },
+        };
+        match direct {
+            Err(error @ CallError::Connection(_)) => relayed.await.ok_or(error),
+            result => result,
         }
     }
 }

@@ -110,7 +110,7 @@ async fn run_member(
     report(Stage::Ready);
     tokio::select! {
         // Clients are still served during the transfer.
-        () = stop => member.node.transfer_leadership().await,
+        () = stop => member.node.retire().await,
         () = member.removed() => member.drain_after_removal().await,
     }
     member.shut_down(listeners).await;

@@ -7,12 +7,14 @@
 //!
 //! Invariants:
 //!
-//! - No call is refused twice, because the client would report the second refusal as an error.
-//! - Each GOAWAY holds at most one connection: the next from that address and certificate, if it comes at once.
-//! - A call that works without a quorum is never refused.
+//! - A call that works without a quorum is never refused, nor is one that is too large to be retried.
+//! - A call that returns is served, because the client would report a second refusal as an error.
+//! - Another unfit member would refuse the retry. Unless the others are known to be fit, a write therefore waits here for
+//!   most of its time before it is refused, and succeeds if a shared outage ends meanwhile.
 //! - A degraded member refuses only calls that the client certainly retries.
+//! - Only a connection that immediately follows a GOAWAY is held for more than [`CHECK_HOLD`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::Verdict;
@@ -21,26 +23,27 @@ use super::Verdict;
 const CHECK_HOLD: Duration = Duration::from_millis(100);
 /// How long the connection is then open, for the refused call to return.
 const CHECK_WINDOW: Duration = Duration::from_millis(100);
-/// The successive delays for a client that has shown an alternative. grpc-go would back off after 20 s.
+/// The successive delays for a client that does not wait for this member. grpc-go would back off after 20 s.
 const PARK_HOLDS: [Duration; 4] = [
     Duration::from_millis(400),
     Duration::from_millis(1600),
     Duration::from_millis(6400),
     Duration::from_secs(15),
 ];
-/// A degraded member uses only the first of those delays. Behind a proxy, a delay can hit another client, whose calls
-/// would have succeeded.
-const DEGRADED_PARK_HOLDS: usize = 2;
+/// Only these first delays are used unless the member is stalled and the client has passed a check.
+const SHORT_PARK_HOLDS: usize = 2;
 const PARK_WINDOW: Duration = Duration::from_millis(25);
-/// grpc-go reconnects immediately after a GOAWAY. A later connection is taken to be another client's.
+/// How long after a GOAWAY the client's next connection is expected.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// grpc-go reconnects at once. Behind a load balancer, a later connection may be another client's.
+const PROMPT_RECONNECT: Duration = Duration::from_millis(100);
 /// How long a refused call is recognized.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A retry has the deadline of its first attempt, give or take the difference in transit time.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(50);
 /// At a stalled member, a client that stays is checked again after this time: its other endpoints may be back.
 const STAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// While this many refused calls are remembered, no further call is refused.
+/// While this many refused calls are remembered, no further call is refused. It also bounds the remembered clients.
 const MAX_REFUSALS: usize = 65_536;
 /// grpc-go keeps up to 256 KiB of a call for its retry.
 pub const MAX_RETRIED_BYTES: usize = 250 << 10;
@@ -53,22 +56,32 @@ pub struct Connection {
     pub id: u64,
 }
 
+/// How often a client repeats a refused call without reporting an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retries {
+    Never,
+    Once,
+    Many,
+}
+
 /// A call that needs a quorum, or a stream that could run elsewhere.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     /// A hash of the method and the request.
     pub digest: u64,
+    pub arrived: Duration,
     pub deadline: Option<Duration>,
     /// The client is grpc-go, which reconnects at once and avoids a connection until its handshake completes.
     pub can_be_held: bool,
-    /// The client repeats the call after a refusal, without an error.
-    pub is_retried: bool,
+    pub retries: Retries,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Serve,
-    /// Ask again at this time, or when another call of the connection is served.
+    /// Serve the call, and send GOAWAY.
+    ServeAndDrain,
+    /// Ask again by this time. The decision may change before.
     WaitUntil(Duration),
     /// Send GOAWAY, and refuse the call or end the stream.
     Refuse,
@@ -90,6 +103,8 @@ struct Visit {
     parks: usize,
     /// The last hold was a [`CHECK_HOLD`].
     is_check: bool,
+    /// A refused call of this client did not return.
+    has_alternative: bool,
     window_ends: Option<Duration>,
     stays_since: Option<Duration>,
     /// The earliest deadline of the refused calls; [`Duration::MAX`] if none has one.
@@ -99,63 +114,112 @@ struct Visit {
     is_draining: bool,
 }
 
+/// The time and the deadline of a refused call.
+type Refusal = (Duration, Option<Duration>);
+
 #[derive(Debug, Default)]
 pub struct Redirector {
+    request_timeout: Duration,
     verdict: Verdict,
+    are_others_fit: bool,
     visits: BTreeMap<Connection, Visit>,
     /// The connections whose successor is expected, each with the time of its GOAWAY. They may have closed.
     expected: BTreeMap<Connection, (Duration, Visit)>,
-    /// The times and deadlines of the refused calls, by client and digest, oldest first.
-    refusals: BTreeMap<(u64, u64), VecDeque<(Duration, Option<Duration>)>>,
+    /// By client and digest, oldest first.
+    refusals: BTreeMap<(u64, u64), VecDeque<Refusal>>,
     refusal_order: VecDeque<(Duration, (u64, u64))>,
+    /// The clients that were sent away since this member became unfit.
+    redirected: BTreeSet<u64>,
 }
 
 impl Redirector {
+    pub fn new(request_timeout: Duration) -> Redirector {
+        Redirector {
+            request_timeout,
+            ..Redirector::default()
+        }
+    }
+
     pub fn set_verdict(&mut self, verdict: Verdict) {
         if verdict == Verdict::Fit {
-            *self = Redirector::default();
+            *self = Redirector::new(self.request_timeout);
         }
         self.verdict = verdict;
     }
 
+    /// Whether a quorum of the other members reports that it is fit, and none that it is not.
+    pub fn set_others_fit(&mut self, are_others_fit: bool) {
+        self.are_others_fit = are_others_fit;
+    }
+
     /// A connection is about to begin its HTTP/2 handshake.
     pub fn connect(&mut self, now: Duration, connection: Connection) -> Option<Hold> {
+        let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.entry(connection).or_default();
         visit.opened_at = Some(now);
         self.expected.retain(|_, (at, _)| now < *at + RECONNECT_TIMEOUT);
-        let of_client = Connection { id: 0, ..connection }..=Connection {
-            id: u64::MAX,
-            ..connection
+        let (first, last) = (
+            Connection { id: 0, ..connection },
+            Connection {
+                id: u64::MAX,
+                ..connection
+            },
+        );
+        let previous = self
+            .expected
+            .range(first..=last)
+            .max_by_key(|(_, (at, _))| *at)
+            .map(|(previous, _)| *previous);
+        let Some((drained_at, last)) = previous.and_then(|previous| self.expected.remove(&previous)) else {
+            // A short-lived client then finishes with the other members, and meets no second unfit one.
+            return (is_stalled && self.redirected.contains(&connection.client)).then_some(Hold {
+                delay: CHECK_HOLD,
+                window: Duration::ZERO,
+            });
         };
-        let previous = *self.expected.range(of_client).min_by_key(|(_, (at, _))| *at)?.0;
-        let (_, last) = self.expected.remove(&previous)?;
-        (visit.parks, visit.stays_since) = (last.parks, last.stays_since);
-        let hold = match last.refused {
-            _ if last.stays_since.is_some() => None,
-            // Two checks in a row would keep a busy client in checks forever.
-            Some(deadline) if !last.is_check => {
-                visit.is_check = true;
-                Some((CHECK_HOLD.min(deadline.saturating_sub(now) / 4), CHECK_WINDOW))
+        visit.stays_since = last.stays_since;
+        let is_prompt = now <= drained_at + PROMPT_RECONNECT;
+        if last.stays_since.is_some() || last.has_served && last.refused.is_none() {
+            return None;
+        }
+        if is_prompt {
+            (visit.parks, visit.has_alternative) = (last.parks, last.has_alternative || last.is_check);
+        }
+        // Two checks in a row would keep a busy client in checks forever.
+        visit.is_check = !is_prompt || last.refused.is_some() && !last.is_check;
+        let hold = if visit.is_check {
+            Hold {
+                delay: CHECK_HOLD.min(last.refused.unwrap_or(Duration::MAX).saturating_sub(now) / 4),
+                window: CHECK_WINDOW,
             }
-            _ if last.has_served => None,
-            _ => {
-                visit.parks += 1;
-                let holds = if self.verdict.is_stalled() {
-                    PARK_HOLDS.len()
-                } else {
-                    DEGRADED_PARK_HOLDS
-                };
-                Some((PARK_HOLDS[last.parks.min(holds - 1)], PARK_WINDOW))
+        } else {
+            let holds = if is_stalled && visit.has_alternative {
+                PARK_HOLDS.len()
+            } else {
+                SHORT_PARK_HOLDS
+            };
+            visit.parks = holds.min(visit.parks + 1);
+            Hold {
+                delay: PARK_HOLDS[visit.parks - 1],
+                window: PARK_WINDOW,
             }
         };
-        visit.window_ends = hold.map(|(delay, window)| now + delay + window);
-        hold.map(|(delay, window)| Hold { delay, window })
+        visit.window_ends = Some(now + hold.delay + hold.window);
+        Some(hold)
     }
 
     /// Decides on a new call. Nothing of it may have been proposed.
     pub fn call(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
-        if self.is_retry(now, connection, call) {
+        self.forget_refusals(now);
+        let is_same = |deadline: Option<Duration>| match (deadline, call.deadline) {
+            (Some(first), Some(second)) => first.abs_diff(second) <= DEADLINE_TOLERANCE,
+            (first, second) => first == second,
+        };
+        if self.equal_refusals(connection, call).any(is_same) {
             self.update(connection, |visit| visit.stays_since = Some(now));
+        } else if !self.verdict.is_stalled() && self.equal_refusals(connection, call).next().is_some() {
+            // It may be a retry all the same: a member that waits for a CPU misreads deadlines.
+            return Decision::Serve;
         }
         self.reconsider(now, connection, call)
     }
@@ -165,33 +229,37 @@ impl Redirector {
         if !call.can_be_held {
             self.release(connection);
         }
+        self.forget_refusals(now);
         let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.get(&connection).copied().unwrap_or_default();
         let stays = visit.stays_since.is_some_and(|since| !is_stalled || now < since + STAY_TIMEOUT);
-        self.forget_refusals(now);
-        let is_refusable = is_stalled || self.verdict != Verdict::Fit && call.is_retried && call.can_be_held;
+        let is_safe = call.retries == Retries::Many || call.retries == Retries::Once && self.are_others_fit;
+        let is_refusable = is_stalled || self.verdict != Verdict::Fit && is_safe && call.can_be_held;
         if !is_refusable || stays || self.refusal_order.len() >= MAX_REFUSALS {
             self.serve(connection);
             return Decision::Serve;
         }
-        // A waiting client sends its calls in any order, so one that is new says nothing yet.
-        if let Some(end) = visit.window_ends.filter(|end| now < *end) {
-            let halfway = call.deadline.map_or(end, |deadline| now + deadline.saturating_sub(now) / 2);
-            if halfway >= end {
-                return Decision::WaitUntil(end);
+        if call.retries == Retries::Never {
+            if !call.can_be_held || visit.window_ends.is_some_and(|end| now < end) {
+                return Decision::Serve;
             }
-        }
-        let key = (connection.client, call.digest);
-        self.refusals.entry(key).or_default().push_back((now, call.deadline));
-        self.refusal_order.push_back((now, key));
-        let deadline = call.deadline.unwrap_or(Duration::MAX);
-        self.update(connection, |visit| {
-            visit.stays_since = None;
-            visit.refused = Some(visit.refused.map_or(deadline, |earlier| earlier.min(deadline)));
-        });
-        if call.can_be_held {
+            self.update(connection, |visit| visit.stays_since = None);
             self.drain(now, connection);
+            return Decision::ServeAndDrain;
         }
+        let budget = call
+            .deadline
+            .map_or(Duration::MAX, |deadline| deadline.saturating_sub(call.arrived));
+        let due = match visit.window_ends {
+            _ if !is_safe && !visit.has_alternative => call.arrived + (budget / 3 * 2).min(self.request_timeout / 2),
+            // A waiting client sends its calls in any order, so one that is new says nothing yet.
+            Some(end) => end.min(call.arrived + (budget / 2).min(CHECK_WINDOW)),
+            None => now,
+        };
+        if now < due {
+            return Decision::WaitUntil(due);
+        }
+        self.refuse(now, connection, call);
         Decision::Refuse
     }
 
@@ -209,16 +277,14 @@ impl Redirector {
     /// The connection is not grpc-go's, so a hold that it got was meant for another client.
     pub fn release(&mut self, connection: Connection) {
         if let Some(visit) = self.visits.get_mut(&connection) {
-            visit.window_ends = None;
+            (visit.window_ends, visit.has_alternative) = (None, false);
         }
     }
 
     /// The window of a held connection has ended. Returns whether to send GOAWAY.
     pub fn expire(&mut self, now: Duration, connection: Connection) -> bool {
-        let is_drained = self
-            .visits
-            .get(&connection)
-            .is_some_and(|visit| visit.window_ends.is_some() && visit.stays_since.is_none());
+        let visit = self.visits.get(&connection);
+        let is_drained = visit.is_some_and(|visit| visit.window_ends.is_some() && visit.stays_since.is_none());
         if is_drained {
             self.drain(now, connection);
         }
@@ -229,10 +295,27 @@ impl Redirector {
         self.visits.remove(&connection);
     }
 
+    fn refuse(&mut self, now: Duration, connection: Connection, call: Call) {
+        let key = (connection.client, call.digest);
+        self.refusals.entry(key).or_default().push_back((now, call.deadline));
+        self.refusal_order.push_back((now, key));
+        let deadline = call.deadline.unwrap_or(Duration::MAX);
+        self.update(connection, |visit| {
+            visit.stays_since = None;
+            visit.refused = Some(visit.refused.map_or(deadline, |earlier| earlier.min(deadline)));
+        });
+        if call.can_be_held {
+            self.drain(now, connection);
+        }
+    }
+
     fn drain(&mut self, now: Duration, connection: Connection) {
         let visit = self.visits.entry(connection).or_default();
         if !std::mem::replace(&mut visit.is_draining, true) {
             self.expected.insert(connection, (now, *visit));
+        }
+        if self.redirected.len() < MAX_REFUSALS {
+            self.redirected.insert(connection.client);
         }
     }
 
@@ -245,20 +328,14 @@ impl Redirector {
         }
     }
 
-    fn is_retry(&mut self, now: Duration, connection: Connection, call: Call) -> bool {
-        self.forget_refusals(now);
-        // A retry uses a connection that was opened after the refusal. Other connections may carry equal calls.
-        let Some(opened_at) = self.visits.get(&connection).and_then(|visit| visit.opened_at) else {
-            return false;
-        };
-        let is_same = |(refused_at, deadline): &(Duration, Option<Duration>)| match (*deadline, call.deadline) {
-            _ if *refused_at > opened_at => false,
-            (Some(first), Some(second)) => first.abs_diff(second) <= DEADLINE_TOLERANCE,
-            (first, second) => first == second,
-        };
-        self.refusals
-            .get(&(connection.client, call.digest))
-            .is_some_and(|refused| refused.iter().any(is_same))
+    /// The deadlines of the refused calls that this one may repeat. A retry uses a connection that was opened after the
+    /// refusal; older ones may carry equal calls.
+    fn equal_refusals(&self, connection: Connection, call: Call) -> impl Iterator<Item = Option<Duration>> {
+        let opened_at = self.visits.get(&connection).and_then(|visit| visit.opened_at);
+        let refusals = self.refusals.get(&(connection.client, call.digest)).into_iter().flatten();
+        refusals
+            .take_while(move |(at, _)| Some(*at) <= opened_at)
+            .map(|(_, deadline)| *deadline)
     }
 
     fn forget_refusals(&mut self, now: Duration) {

@@ -16,16 +16,24 @@ fn connection(id: u64) -> Connection {
 fn call(digest: u64, began: u64) -> Call {
     Call {
         digest,
+        arrived: ms(began),
         deadline: Some(ms(began + 3000)),
         can_be_held: true,
-        is_retried: true,
+        retries: Retries::Once,
     }
+}
+
+/// A member that knows that the others are fit.
+fn unfit(verdict: Verdict) -> Redirector {
+    let mut redirector = Redirector::new(ms(7000));
+    redirector.set_verdict(verdict);
+    redirector.set_others_fit(true);
+    redirector
 }
 
 /// Has refused `call(1, 0)` on connection 1 at time 0, and holds connection 2 from time 1 to 101.
 fn checking(verdict: Verdict) -> Redirector {
-    let mut redirector = Redirector::default();
-    redirector.set_verdict(verdict);
+    let mut redirector = unfit(verdict);
     assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::Refuse);
     assert_eq!(redirector.connect(ms(1), connection(2)).map(|hold| hold.delay), Some(CHECK_HOLD));
     redirector
@@ -35,7 +43,10 @@ fn checking(verdict: Verdict) -> Redirector {
 fn a_client_whose_call_returns_stays() {
     for verdict in [STALLED, DEGRADED] {
         let mut redirector = checking(verdict);
-        let queued = call(2, 50);
+        let queued = Call {
+            arrived: ms(102),
+            ..call(2, 50)
+        };
         assert_eq!(redirector.call(ms(102), connection(2), queued), Decision::WaitUntil(ms(201)));
         assert_eq!(redirector.call(ms(103), connection(2), call(1, 2)), Decision::Serve);
         assert_eq!(redirector.reconsider(ms(104), connection(2), queued), Decision::Serve);
@@ -123,7 +134,10 @@ fn an_equal_call_is_not_taken_for_a_retry() {
 
 #[test]
 fn only_a_connection_that_follows_a_goaway_is_held() {
-    let mut redirector = checking(STALLED);
+    let mut stalled = checking(STALLED);
+    assert_eq!(stalled.connect(ms(2), connection(3)).map(|hold| hold.delay), Some(CHECK_HOLD));
+    assert!(!stalled.expire(ms(102), connection(3)), "it is only delayed");
+    let mut redirector = checking(DEGRADED);
     assert_eq!(redirector.connect(ms(2), connection(3)), None, "one for each GOAWAY");
     redirector.expire(ms(201), connection(2));
     assert_eq!(redirector.connect(ms(202), Connection { client: 8, id: 4 }), None, "another client");
@@ -131,29 +145,60 @@ fn only_a_connection_that_follows_a_goaway_is_held() {
 }
 
 #[test]
-fn a_degraded_member_serves_calls_that_might_not_be_retried() {
-    for (can_be_held, is_retried) in [(false, true), (true, false)] {
+fn a_call_is_refused_at_once_only_if_its_retry_is_safe() {
+    use Decision::{Refuse, Serve, ServeAndDrain, WaitUntil};
+    for (can_be_held, retries, are_others_fit, degraded, stalled) in [
+        (true, Retries::Once, true, Refuse, Refuse),
+        (true, Retries::Many, false, Refuse, Refuse),
+        (true, Retries::Once, false, Serve, WaitUntil(ms(2000))),
+        (true, Retries::Never, true, Serve, ServeAndDrain),
+        (false, Retries::Once, true, Serve, Refuse),
+        (false, Retries::Never, true, Serve, Serve),
+    ] {
         let call = Call {
             can_be_held,
-            is_retried,
+            retries,
             ..call(1, 0)
         };
-        for (verdict, decision) in [
-            (DEGRADED, Decision::Serve),
-            (STALLED, Decision::Refuse),
-            (Verdict::Fit, Decision::Serve),
-        ] {
-            let mut redirector = Redirector::default();
-            redirector.set_verdict(verdict);
-            assert_eq!(redirector.call(ms(0), connection(1), call), decision);
+        for (verdict, decision) in [(DEGRADED, degraded), (STALLED, stalled), (Verdict::Fit, Serve)] {
+            let mut redirector = unfit(verdict);
+            redirector.set_others_fit(are_others_fit);
+            assert_eq!(redirector.call(ms(0), connection(1), call), decision, "{call:?} at {verdict:?}");
         }
     }
 }
 
 #[test]
+fn a_waiting_write_is_served_if_the_outage_ends_and_refused_otherwise() {
+    let write = Call {
+        deadline: None,
+        ..call(1, 0)
+    };
+    for (verdict, decision) in [(Verdict::Fit, Decision::Serve), (STALLED, Decision::Refuse)] {
+        let mut redirector = unfit(STALLED);
+        redirector.set_others_fit(false);
+        assert_eq!(redirector.call(ms(0), connection(1), write), Decision::WaitUntil(ms(3500)));
+        redirector.set_verdict(verdict);
+        assert_eq!(redirector.reconsider(ms(3500), connection(1), write), decision);
+    }
+}
+
+#[test]
+fn a_late_reconnect_starts_over() {
+    let mut redirector = checking(STALLED);
+    redirector.expire(ms(201), connection(2));
+    assert_eq!(redirector.connect(ms(500), connection(3)).map(|hold| hold.delay), Some(CHECK_HOLD));
+}
+
+#[test]
+fn a_degraded_member_serves_a_retry_whose_deadline_it_misreads() {
+    let mut redirector = checking(DEGRADED);
+    assert_eq!(redirector.call(ms(190), connection(2), call(1, 80)), Decision::Serve);
+}
+
+#[test]
 fn a_short_deadline_shortens_the_hold() {
-    let mut redirector = Redirector::default();
-    redirector.set_verdict(DEGRADED);
+    let mut redirector = unfit(DEGRADED);
     let hurried = Call {
         deadline: Some(ms(80)),
         ..call(1, 0)
