@@ -127,6 +127,7 @@ stage faults default test "fault injection, also in the production profile" "bin
 stage_faults() {
   # The full set is --faults all --rounds 100.
   "$tool/faults" --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
+  "$tool/faults" --etcd "$bin/etcd" --faults cut-link,large-from-leader --rounds 1
   "$tool/faults" --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
 }
 
@@ -278,6 +279,17 @@ stage_failover() {
   timeout 200 "$tool/failover" -members "$ours" fence
   timeout 200 "$tool/failover" -members "$go37/etcd,$go37/etcd,$go37/etcd" fence
   timeout 200 "$tool/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
+}
+
+stage gray default alone "members that half work, with etcd's Go client" "binaries tools go-tools" "root mount netns tun" "ip"
+stage_gray() {
+  local ours=$bin/etcd,$bin/etcd,$bin/etcd pid pids=()
+  # The target is a grace period of 5 s. This checks only that the failures end.
+  local gray=(timeout 300 "$tool/gray" -faults "$tool/faults" -strict -grace 10s -duration 3s)
+  "${gray[@]}" -members "$ours" link isolated hung-disk & pids+=($!)
+  "${gray[@]}" -members "$ours" -tls large-in leader-large-out leader-hung-disk & pids+=($!)
+  "${gray[@]}" -members "$ours,$bin/etcd,$bin/etcd" isolated-in large-out & pids+=($!)
+  for pid in "${pids[@]}"; do wait "$pid"; done
 }
 
 stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries go-tools etcd37" "root ptrace cgroup" \

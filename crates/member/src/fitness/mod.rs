@@ -378,8 +378,8 @@ impl Fitness {
                 cause => Verdict::Stalled(cause),
             };
         }
-        // Without a peer's report, nothing shows that the stall was this member's own.
-        let is_distrusted = !was_fit && is_alone_with_it && seen.voters().any(|id| self.peers.fresh(id).is_some());
+        // Among members of unknown status, nothing will show whether the stall was this member's own.
+        let is_distrusted = !was_fit && is_alone_with_it && seen.voters().any(|id| self.peers.last(id).is_some());
         let recovering = self
             .stall
             .filter(|(_, at, relapses)| is_distrusted && self.clock < *at + self.recovery(*relapses));

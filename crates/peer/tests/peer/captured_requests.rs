@@ -178,7 +178,13 @@ fn stream_requests_match_captures() {
             let (recorded, _) = split_head(&conn.up).expect("a request");
             let (_member, listener, _) = start_as_dialer(&capture, line).await;
             let (head, _) = accept_request(&listener, path).await;
-            assert_eq!(comparable(&head), comparable(&recorded));
+            let (line, mut headers) = comparable(&head);
+            assert_eq!(
+                headers.remove("x-quorate-election-timeout").as_deref(),
+                Some("400"),
+                "our only addition"
+            );
+            assert_eq!((line, headers), comparable(&recorded));
         }
     });
 }

@@ -1,7 +1,7 @@
 //! Which calls an unfit member sends elsewhere. `node::redirects` decides for each client.
 
-use api::Status;
 use api::pb::etcdserverpb as pb;
+use api::{Error, Status};
 use bytes::Bytes;
 use member::fitness::Verdict;
 
@@ -86,13 +86,18 @@ pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -
 
 /// Completes when a running stream must end, so that its client reopens it on another member.
 pub(super) async fn displaced_stream(node: &Node, caller: &Caller, method: Method) -> Status {
-    node.displaced(
-        Redirectable {
-            caller,
-            method,
-            message: &[],
-        },
-        |verdict| is_movable(method, caller, verdict),
-    )
-    .await
+    let stream = Redirectable {
+        caller,
+        method,
+        message: &[],
+    };
+    let status = node.displaced(stream, |verdict| is_movable(method, caller, verdict)).await;
+    // Other clients know this error from etcd. clientv3 would report it instead of reopening the stream.
+    if caller.client_version().is_none() && node.progress().leader() == 0 {
+        return Status {
+            unprocessed: status.unprocessed,
+            ..Error::NoLeader.into()
+        };
+    }
+    status
 }

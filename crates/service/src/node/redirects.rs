@@ -190,6 +190,13 @@ impl Node {
         Some((identify(&context.connection), call))
     }
 
+    /// Peers that seem to have exited may only be rejecting this member's connections. That is too unlikely to risk an
+    /// error for a client that might not retry.
+    fn is_worth_moving(&self, caller: &Caller) -> bool {
+        let is_grpc_go = matches!(caller, Caller::Grpc(context) if is_grpc_go(&context.metadata));
+        is_grpc_go || caller.client_version().is_some() || self.progress().outlook() != Outlook::QuorumGone
+    }
+
     /// Carries out a decision. Returns the refusal that it calls for, if any.
     fn carry_out(&self, connection: Connection, decision: Decision) -> Option<Status> {
         if decision == Decision::ServeAndDrain {
@@ -207,7 +214,7 @@ impl Node {
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
     pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
-        let Some((connection, call)) = self.describe(call) else {
+        let Some((connection, call)) = self.describe(call).filter(|_| self.is_worth_moving(call.caller)) else {
             return Ok(());
         };
         let mut decision = self.redirector().call(self.now(), connection, call);
@@ -234,6 +241,9 @@ impl Node {
         self.watch_fitness(|| {
             let verdict = *self.redirects.verdict.borrow();
             let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
+            if !self.is_worth_moving(call.caller) {
+                return None;
+            }
             let Some((connection, call)) = self.describe(call) else {
                 return Some(unfit_error(cause));
             };

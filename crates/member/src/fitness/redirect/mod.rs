@@ -41,8 +41,9 @@ const PROMPT_RECONNECT: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A retry has the deadline of its first attempt, give or take the difference in transit time.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(50);
-/// At a stalled member, a client that stays is checked again after this time: its other endpoints may be back.
-const STAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// At a stalled member, a client that stays is checked again after the first of these times, which doubles up to the
+/// second. Its other endpoints may be back, or the call that returned may have been another client's.
+const STAY_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(10));
 /// While this many refused calls are remembered, no further call is refused. It also bounds the remembered clients.
 const MAX_REFUSALS: usize = 65_536;
 /// grpc-go keeps up to 256 KiB of a call for its retry.
@@ -107,11 +108,24 @@ struct Visit {
     has_alternative: bool,
     window_ends: Option<Duration>,
     stays_since: Option<Duration>,
+    /// For how long it stays at a stalled member.
+    stay_timeout: Duration,
     /// The earliest deadline of the refused calls; [`Duration::MAX`] if none has one.
     refused: Option<Duration>,
     /// After a long hold, it carried a call that could not be refused, and that may have waited all that time.
     has_served: bool,
     is_draining: bool,
+}
+
+impl Visit {
+    fn stays(&self, now: Duration, is_stalled: bool) -> bool {
+        self.stays_since.is_some_and(|since| !is_stalled || now < since + self.stay_timeout)
+    }
+
+    /// The client did not pass its last check, so its next connection must be checked again.
+    fn end_stay(&mut self) {
+        self.is_check &= self.stays_since.take().is_none();
+    }
 }
 
 /// The time and the deadline of a refused call.
@@ -177,7 +191,7 @@ impl Redirector {
                 window: Duration::ZERO,
             });
         };
-        visit.stays_since = last.stays_since;
+        (visit.stays_since, visit.stay_timeout) = (last.stays_since, last.stay_timeout);
         let is_prompt = now <= drained_at + PROMPT_RECONNECT;
         if last.stays_since.is_some() || last.has_served && last.refused.is_none() {
             return None;
@@ -198,7 +212,7 @@ impl Redirector {
             } else {
                 SHORT_PARK_HOLDS
             };
-            visit.parks = holds.min(visit.parks + 1);
+            (visit.parks, visit.stay_timeout) = (holds.min(visit.parks + 1), Duration::ZERO);
             Hold {
                 delay: PARK_HOLDS[visit.parks - 1],
                 window: PARK_WINDOW,
@@ -216,7 +230,12 @@ impl Redirector {
             (first, second) => first == second,
         };
         if self.equal_refusals(connection, call).any(is_same) {
-            self.update(connection, |visit| visit.stays_since = Some(now));
+            self.update(connection, |visit| {
+                if !visit.stays(now, true) {
+                    visit.stay_timeout = (2 * visit.stay_timeout).clamp(STAY_TIMEOUTS.0, STAY_TIMEOUTS.1);
+                }
+                (visit.stays_since, visit.has_alternative, visit.parks) = (Some(now), false, 0);
+            });
         } else if !self.verdict.is_stalled() && self.equal_refusals(connection, call).next().is_some() {
             // It may be a retry all the same: a member that waits for a CPU misreads deadlines.
             return Decision::Serve;
@@ -232,7 +251,7 @@ impl Redirector {
         self.forget_refusals(now);
         let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.get(&connection).copied().unwrap_or_default();
-        let stays = visit.stays_since.is_some_and(|since| !is_stalled || now < since + STAY_TIMEOUT);
+        let stays = visit.stays(now, is_stalled);
         let is_safe = call.retries == Retries::Many || call.retries == Retries::Once && self.are_others_fit;
         let is_refusable = is_stalled || self.verdict != Verdict::Fit && is_safe && call.can_be_held;
         if !is_refusable || stays || self.refusal_order.len() >= MAX_REFUSALS {
@@ -243,7 +262,7 @@ impl Redirector {
             if !call.can_be_held || visit.window_ends.is_some_and(|end| now < end) {
                 return Decision::Serve;
             }
-            self.update(connection, |visit| visit.stays_since = None);
+            self.update(connection, Visit::end_stay);
             self.drain(now, connection);
             return Decision::ServeAndDrain;
         }
@@ -301,7 +320,7 @@ impl Redirector {
         self.refusal_order.push_back((now, key));
         let deadline = call.deadline.unwrap_or(Duration::MAX);
         self.update(connection, |visit| {
-            visit.stays_since = None;
+            visit.end_stay();
             visit.refused = Some(visit.refused.map_or(deadline, |earlier| earlier.min(deadline)));
         });
         if call.can_be_held {

@@ -51,10 +51,27 @@ fn a_client_whose_call_returns_stays() {
         assert_eq!(redirector.call(ms(103), connection(2), call(1, 2)), Decision::Serve);
         assert_eq!(redirector.reconsider(ms(104), connection(2), queued), Decision::Serve);
         assert!(!redirector.expire(ms(201), connection(2)));
-        assert_eq!(redirector.call(ms(9000), connection(2), call(3, 9000)), Decision::Serve);
         let later = if verdict == STALLED { Decision::Refuse } else { Decision::Serve };
         assert_eq!(redirector.call(ms(60_000), connection(2), call(4, 60_000)), later);
     }
+}
+
+#[test]
+fn a_client_that_stays_at_a_stalled_member_is_checked_ever_less_often() {
+    let (mut redirector, mut refused_at, mut id) = (unfit(STALLED), Vec::new(), 1);
+    let mut now = 0;
+    while now < 30_000 {
+        let next = call(now, now);
+        if redirector.call(ms(now), connection(id), next) == Decision::Refuse {
+            refused_at.push(now);
+            id += 1;
+            assert_eq!(redirector.connect(ms(now), connection(id)).map(|hold| hold.delay), Some(CHECK_HOLD));
+            now += 100;
+            assert_eq!(redirector.call(ms(now), connection(id), next), Decision::Serve);
+        }
+        now += 100;
+    }
+    assert_eq!(refused_at, [0, 400, 1100, 2400, 4900, 9800, 19_500, 29_600]);
 }
 
 #[test]
