@@ -60,6 +60,12 @@ fn is_grpc_go(metadata: &http2::Metadata) -> bool {
     metadata.is_grpc_go() && !metadata.iter().any(|(name, _)| name == "via" || name.starts_with(b"x-forwarded-"))
 }
 
+/// clientv3 fetches a new token for each stream. A stream that requires a leader has asked to end all the same.
+fn logs_in_to_reopen(caller: &Caller, method: Method) -> bool {
+    let is_grpc_go = matches!(caller, Caller::Grpc(context) if is_grpc_go(&context.metadata));
+    is_grpc_go && method != Method::Range && caller.token().is_some() && !caller.needs_leader()
+}
+
 /// A call, as far as it matters for sending it elsewhere.
 #[derive(Clone, Copy)]
 pub(crate) struct Redirectable<'a> {
@@ -132,6 +138,7 @@ impl Node {
     }
 
     /// Implements [`http2::Service::connect`].
+    #[expect(clippy::async_yields_async, reason = "the connection awaits the second future after its handshake")]
     pub(crate) fn hold_connection(self: &Arc<Node>, connection: &http2::Connection) -> BoxFuture<BoxFuture<()>> {
         let (open, drain) = (OpenConnection(self.clone(), identify(connection)), Arc::new(Notify::new()));
         self.redirects.drains.lock().insert(open.1, drain.clone());
@@ -238,15 +245,19 @@ impl Node {
 
     /// Completes when a running call must end so that its client repeats it elsewhere. It must have had no effect.
     pub(crate) async fn displaced(&self, call: Redirectable<'_>, applies: impl Fn(Verdict) -> bool) -> Status {
+        let (caller, method) = (call.caller, call.method);
         self.watch_fitness(|| {
             let verdict = *self.redirects.verdict.borrow();
             let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
-            if !self.is_worth_moving(call.caller) {
+            if !self.is_worth_moving(caller) {
                 return None;
             }
-            let Some((connection, call)) = self.describe(call) else {
+            let Some((connection, mut call)) = self.describe(call) else {
                 return Some(unfit_error(cause));
             };
+            if logs_in_to_reopen(caller, method) {
+                call.retries = Retries::AfterLogin;
+            }
             let decision = self.redirector().reconsider(self.now(), connection, call);
             self.carry_out(connection, decision)
         })

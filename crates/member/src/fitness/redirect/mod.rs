@@ -63,6 +63,8 @@ pub enum Retries {
     Never,
     Once,
     Many,
+    /// As `Many`, but it authenticates first. That needs a quorum, and a failure ends the stream for good.
+    AfterLogin,
 }
 
 /// A call that needs a quorum, or a stream that could run elsewhere.
@@ -100,6 +102,8 @@ pub struct Hold {
 struct Visit {
     /// `None` if the connection is older than the verdict.
     opened_at: Option<Duration>,
+    /// The first of the connections that followed each other, if this is a later one.
+    first: Option<u64>,
     /// How many long holds the client has had.
     parks: usize,
     /// The last hold was a [`CHECK_HOLD`].
@@ -114,7 +118,7 @@ struct Visit {
     refused: Option<Duration>,
     /// After a long hold, it carried a call that could not be refused, and that may have waited all that time.
     has_served: bool,
-    is_draining: bool,
+    drained_at: Option<Duration>,
 }
 
 impl Visit {
@@ -128,7 +132,7 @@ impl Visit {
     }
 }
 
-/// The time and the deadline of a refused call.
+/// When the connection of a refused call got its GOAWAY, and the call's deadline.
 type Refusal = (Duration, Option<Duration>);
 
 #[derive(Debug, Default)]
@@ -144,6 +148,8 @@ pub struct Redirector {
     refusal_order: VecDeque<(Duration, (u64, u64))>,
     /// The clients that were sent away since this member became unfit.
     redirected: BTreeSet<u64>,
+    /// The open connections whose client has done without this member for a check and a long hold.
+    abandoned: BTreeSet<Connection>,
 }
 
 impl Redirector {
@@ -184,7 +190,8 @@ impl Redirector {
             .range(first..=last)
             .max_by_key(|(_, (at, _))| *at)
             .map(|(previous, _)| *previous);
-        let Some((drained_at, last)) = previous.and_then(|previous| self.expected.remove(&previous)) else {
+        let Some((previous, (drained_at, last))) = previous.and_then(|previous| self.expected.remove_entry(&previous))
+        else {
             // A short-lived client then finishes with the other members, and meets no second unfit one.
             return (is_stalled && self.redirected.contains(&connection.client)).then_some(Hold {
                 delay: CHECK_HOLD,
@@ -192,6 +199,7 @@ impl Redirector {
             });
         };
         (visit.stays_since, visit.stay_timeout) = (last.stays_since, last.stay_timeout);
+        let id = *visit.first.insert(last.first.unwrap_or(previous.id));
         let is_prompt = now <= drained_at + PROMPT_RECONNECT;
         if last.stays_since.is_some() || last.has_served && last.refused.is_none() {
             return None;
@@ -219,6 +227,10 @@ impl Redirector {
             }
         };
         visit.window_ends = Some(now + hold.delay + hold.window);
+        let first = Connection { id, ..connection };
+        if visit.has_alternative && !visit.is_check && visit.parks > 1 && self.visits.contains_key(&first) {
+            self.abandoned.insert(first);
+        }
         Some(hold)
     }
 
@@ -252,7 +264,13 @@ impl Redirector {
         let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.get(&connection).copied().unwrap_or_default();
         let stays = visit.stays(now, is_stalled);
-        let is_safe = call.retries == Retries::Many || call.retries == Retries::Once && self.are_others_fit;
+        let is_safe = match call.retries {
+            Retries::Never => false,
+            Retries::Once => self.are_others_fit,
+            Retries::Many => true,
+            Retries::AfterLogin if !is_stalled || self.are_others_fit && self.abandoned.contains(&connection) => true,
+            Retries::AfterLogin => return Decision::Serve,
+        };
         let is_refusable = is_stalled || self.verdict != Verdict::Fit && is_safe && call.can_be_held;
         if !is_refusable || stays || self.refusal_order.len() >= MAX_REFUSALS {
             self.serve(connection);
@@ -312,11 +330,16 @@ impl Redirector {
 
     pub fn close(&mut self, connection: Connection) {
         self.visits.remove(&connection);
+        self.abandoned.remove(&connection);
     }
 
     fn refuse(&mut self, now: Duration, connection: Connection, call: Call) {
         let key = (connection.client, call.digest);
-        self.refusals.entry(key).or_default().push_back((now, call.deadline));
+        let drained_at = self.visits.get(&connection).and_then(|visit| visit.drained_at);
+        self.refusals
+            .entry(key)
+            .or_default()
+            .push_back((drained_at.unwrap_or(now), call.deadline));
         self.refusal_order.push_back((now, key));
         let deadline = call.deadline.unwrap_or(Duration::MAX);
         self.update(connection, |visit| {
@@ -330,7 +353,8 @@ impl Redirector {
 
     fn drain(&mut self, now: Duration, connection: Connection) {
         let visit = self.visits.entry(connection).or_default();
-        if !std::mem::replace(&mut visit.is_draining, true) {
+        if visit.drained_at.is_none() {
+            visit.drained_at = Some(now);
             self.expected.insert(connection, (now, *visit));
         }
         if self.redirected.len() < MAX_REFUSALS {
@@ -348,12 +372,12 @@ impl Redirector {
     }
 
     /// The deadlines of the refused calls that this one may repeat. A retry uses a connection that was opened after the
-    /// refusal; older ones may carry equal calls.
+    /// GOAWAY; older ones may carry equal calls.
     fn equal_refusals(&self, connection: Connection, call: Call) -> impl Iterator<Item = Option<Duration>> {
         let opened_at = self.visits.get(&connection).and_then(|visit| visit.opened_at);
         let refusals = self.refusals.get(&(connection.client, call.digest)).into_iter().flatten();
         refusals
-            .take_while(move |(at, _)| Some(*at) <= opened_at)
+            .filter(move |(at, _)| Some(*at) <= opened_at)
             .map(|(_, deadline)| *deadline)
     }
 

@@ -232,3 +232,40 @@ fn no_call_is_refused_that_could_not_be_recognized_later() {
     assert_eq!(redirector.call(ms(2005), connection(1), call(1, 2005)), Decision::Refuse);
     assert_eq!(redirector.refusals.len(), 1);
 }
+
+#[test]
+fn a_write_that_waited_on_an_old_connection_is_refused_only_once() {
+    let mut redirector = unfit(STALLED);
+    redirector.set_others_fit(false);
+    assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::WaitUntil(ms(2000)));
+    assert_eq!(redirector.call(ms(900), connection(1), call(2, 900)), Decision::WaitUntil(ms(2900)));
+    assert_eq!(redirector.reconsider(ms(2000), connection(1), call(1, 0)), Decision::Refuse);
+    redirector.connect(ms(2001), connection(2));
+    assert_eq!(redirector.call(ms(2102), connection(2), call(1, 0)), Decision::Serve);
+    assert_eq!(redirector.reconsider(ms(2900), connection(1), call(2, 900)), Decision::Refuse);
+    assert_eq!(redirector.call(ms(2901), connection(2), call(2, 900)), Decision::Serve);
+}
+
+#[test]
+fn a_stream_that_must_authenticate_again_ends_only_if_a_fit_member_can_take_it() {
+    let stream = Call {
+        retries: Retries::AfterLogin,
+        ..call(9, 0)
+    };
+    let mut redirector = checking(STALLED);
+    for (id, now) in [(2, 201), (3, 626)] {
+        assert_eq!(redirector.reconsider(ms(now), connection(1), stream), Decision::Serve);
+        assert!(redirector.expire(ms(now), connection(id)));
+        redirector.connect(ms(now), connection(id + 1));
+    }
+    assert_eq!(
+        redirector.reconsider(ms(700), connection(8), stream),
+        Decision::Serve,
+        "another client's"
+    );
+    for (are_others_fit, decision) in [(false, Decision::Serve), (true, Decision::Refuse)] {
+        redirector.set_others_fit(are_others_fit);
+        assert_eq!(redirector.reconsider(ms(700), connection(1), stream), decision);
+    }
+    assert_eq!(unfit(DEGRADED).reconsider(ms(0), connection(1), stream), Decision::Refuse);
+}
