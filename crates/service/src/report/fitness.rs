@@ -35,7 +35,8 @@ pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
     let Some(cause) = verdict.cause() else {
         return log::info("this member is fit again", &[id]);
     };
-    if before.cause() == Some(cause) {
+    // A recovery passes through other causes, which would read as new faults.
+    if before.is_stalled() || before.cause() == Some(cause) {
         return;
     }
     let message = if node.cluster().is_local_learner() {
