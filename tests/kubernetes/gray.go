@@ -54,8 +54,8 @@ func grayFault(bin string, fault harness.GrayFault) {
 			ctx, cancel := context.WithTimeout(background, grayRequestTimeout)
 			defer cancel()
 			started, object := time.Now(), newObject(configMaps, fmt.Sprint("gray-", n), "load", "yes")
-			object.SetAnnotations(map[string]string{"padding": strings.Repeat("x", 3000)})
-			setNumber(object, 1)
+			// The padding makes each write a large packet.
+			object.SetAnnotations(map[string]string{"number": "1", "padding": strings.Repeat("x", 3000)})
 			var err error
 			if n%2 == 0 {
 				// This waits for the watch cache, and so for the API server's watch of etcd.
