@@ -132,7 +132,7 @@ impl Visit {
     }
 }
 
-/// When the connection of a refused call got its GOAWAY, and the call's deadline.
+/// The earliest time at which the connection of a refused call's retry can have opened, and the call's deadline.
 type Refusal = (Duration, Option<Duration>);
 
 #[derive(Debug, Default)]
@@ -336,10 +336,9 @@ impl Redirector {
     fn refuse(&mut self, now: Duration, connection: Connection, call: Call) {
         let key = (connection.client, call.digest);
         let drained_at = self.visits.get(&connection).and_then(|visit| visit.drained_at);
-        self.refusals
-            .entry(key)
-            .or_default()
-            .push_back((drained_at.unwrap_or(now), call.deadline));
+        // The retry of a call that has waited may use a connection that was opened meanwhile.
+        let since = drained_at.map_or(now, |at| at.max(call.arrived));
+        self.refusals.entry(key).or_default().push_back((since, call.deadline));
         self.refusal_order.push_back((now, key));
         let deadline = call.deadline.unwrap_or(Duration::MAX);
         self.update(connection, |visit| {
@@ -371,8 +370,7 @@ impl Redirector {
         }
     }
 
-    /// The deadlines of the refused calls that this one may repeat. A retry uses a connection that was opened after the
-    /// GOAWAY; older ones may carry equal calls.
+    /// The deadlines of the refused calls that this one may repeat. Older connections may carry equal calls.
     fn equal_refusals(&self, connection: Connection, call: Call) -> impl Iterator<Item = Option<Duration>> {
         let opened_at = self.visits.get(&connection).and_then(|visit| visit.opened_at);
         let refusals = self.refusals.get(&(connection.client, call.digest)).into_iter().flatten();

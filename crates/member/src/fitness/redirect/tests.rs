@@ -269,3 +269,10 @@ fn a_stream_that_must_authenticate_again_ends_only_if_a_fit_member_can_take_it()
     }
     assert_eq!(unfit(DEGRADED).reconsider(ms(0), connection(1), stream), Decision::Refuse);
 }
+
+#[test]
+fn a_call_that_is_read_late_is_not_taken_for_one_on_the_next_connection() {
+    let mut redirector = checking(STALLED);
+    assert_eq!(redirector.call(ms(110), connection(1), call(2, 110)), Decision::Refuse);
+    assert_ne!(redirector.call(ms(120), connection(2), call(2, 120)), Decision::Serve);
+}
