@@ -154,7 +154,8 @@ impl Replicator {
         if self.role == Role::Leader {
             return self.elections.heard(self.term(), self.now);
         }
-        if self.is_reluctant() {
+        // Each new term restarts Raft's timer, so a candidate that cannot win could delay this member for ever.
+        if self.is_reluctant() && self.elections.silent_ticks < 3 * self.intervals.election {
             // Later than any random timeout of the others, and different for each member and term.
             let election = u64::from(self.intervals.election);
             let offset = self.member.0.rotate_right(self.term() as u32) % election;
