@@ -199,9 +199,13 @@ impl Node {
 
     /// Peers that seem to have exited may only be rejecting this member's connections. That is too unlikely to risk an
     /// error for a client that might not retry.
-    fn is_worth_moving(&self, caller: &Caller) -> bool {
+    fn is_worth_moving(&self, Redirectable { caller, method, .. }: Redirectable<'_>) -> bool {
         let is_grpc_go = matches!(caller, Caller::Grpc(context) if is_grpc_go(&context.metadata));
-        is_grpc_go || caller.client_version().is_some() || self.progress().outlook() != Outlook::QuorumGone
+        // Our own client retries calls, but leaves the reopening of a stream to its user.
+        let is_stream = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
+        is_grpc_go
+            || caller.client_version().is_some() && !is_stream
+            || self.progress().outlook() != Outlook::QuorumGone
     }
 
     /// Carries out a decision. Returns the refusal that it calls for, if any.
@@ -221,7 +225,7 @@ impl Node {
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
     pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
-        let Some((connection, call)) = self.describe(call).filter(|_| self.is_worth_moving(call.caller)) else {
+        let Some((connection, call)) = self.describe(call).filter(|_| self.is_worth_moving(call)) else {
             return Ok(());
         };
         let mut decision = self.redirector().call(self.now(), connection, call);
@@ -249,7 +253,7 @@ impl Node {
         self.watch_fitness(|| {
             let verdict = *self.redirects.verdict.borrow();
             let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
-            if !self.is_worth_moving(caller) {
+            if !self.is_worth_moving(call) {
                 return None;
             }
             let Some((connection, mut call)) = self.describe(call) else {
