@@ -57,7 +57,7 @@ impl Options {
     /// Whether all members and links are alike, however slow or lossy.
     fn is_uniform(&self) -> bool {
         let restarts = self.upgrade_from.is_some() || self.operations != Operations::None;
-        let delays = self.long_delay_permille > 0 || self.slow_catch_up || self.loss_percent > 1;
+        let delays = self.late_permille + self.long_delay_permille > 0 || self.slow_catch_up || self.loss_percent > 1;
         self.fault_every == 0 && !self.has_gray_faults && !restarts && !delays
     }
 }
@@ -136,13 +136,15 @@ impl Cluster {
             self.fail(format!("m{host} starts {transfer:?}, although all members are alike"));
         }
         let is_limited = !matches!(transfer.cause, TransferCause::Arbiter | TransferCause::StalledDisk);
+        // The member counts the interval in ticks, of which the first may come early.
+        let interval = DELAYS.transfer_interval - Duration::from_micros(self.options.tick);
         let Some(leader) = self.hosts[host].incarnation.as_mut().filter(|_| is_limited) else {
             return;
         };
         if leader
             .transferred_at
             .replace(leader.now)
-            .is_some_and(|at| leader.now < at + DELAYS.transfer_interval)
+            .is_some_and(|at| leader.now < at + interval)
         {
             self.fail(format!("m{host} starts {transfer:?} too soon after its last transfer"));
         }
