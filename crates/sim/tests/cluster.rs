@@ -141,7 +141,7 @@ fn survivor_forces_new_cluster() {
 #[test]
 #[ignore = "long"]
 fn rare_paths_are_reached() {
-    let totals = run_passing_seeds(6_500..6_750, &Settings::default());
+    let totals = run_passing_seeds(6_400..6_750, &Settings::default());
     for path in [
         "a lease request was forwarded",
         "a lease checkpoint was reset",
