@@ -56,8 +56,8 @@ pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8])
     .await
 }
 
-/// Whether a stream is to be ended. clientv3 reopens watches and keep-alives by itself. Another client would report an
-/// error, so its stream ends only if it asked for that by requiring a leader.
+/// Whether to close a stream. clientv3 reconnects watches and keep-alives automatically. Other clients would report an
+/// error, so their streams close only if they require a leader.
 fn is_movable(method: Method, caller: &Caller, verdict: Verdict) -> bool {
     let resumes = matches!(caller, Caller::Grpc(_)) && caller.client_version().is_some();
     match method {

@@ -56,14 +56,15 @@ fn identify(connection: &http2::Connection) -> Connection {
 }
 
 /// An HTTP proxy passes its client's user agent on, but does not retry like that client.
-fn is_grpc_go(metadata: &http2::Metadata) -> bool {
+fn is_grpc_go(caller: &Caller) -> bool {
+    let Caller::Grpc(context) = caller else { return false };
+    let metadata = &context.metadata;
     metadata.is_grpc_go() && !metadata.iter().any(|(name, _)| name == "via" || name.starts_with(b"x-forwarded-"))
 }
 
 /// clientv3 fetches a new token for each stream. A stream that requires a leader has asked to end all the same.
 fn logs_in_to_reopen(caller: &Caller, method: Method) -> bool {
-    let is_grpc_go = matches!(caller, Caller::Grpc(context) if is_grpc_go(&context.metadata));
-    is_grpc_go && method != Method::Range && caller.token().is_some() && !caller.needs_leader()
+    is_grpc_go(caller) && method != Method::Range && caller.token().is_some() && !caller.needs_leader()
 }
 
 /// A call, as far as it matters for sending it elsewhere.
@@ -186,7 +187,7 @@ impl Node {
             deadline: caller
                 .deadline()
                 .map(|at| self.now() + at.saturating_duration_since(Instant::now())),
-            can_be_held: is_grpc_go(&context.metadata),
+            can_be_held: is_grpc_go(caller),
             retries: match message.len() {
                 _ if is_own_client => Retries::Many,
                 bytes if bytes > MAX_RETRIED_BYTES => Retries::Never,
@@ -200,10 +201,9 @@ impl Node {
     /// Peers that seem to have exited may only be rejecting this member's connections. That is too unlikely to risk an
     /// error for a client that might not retry.
     fn is_worth_moving(&self, Redirectable { caller, method, .. }: Redirectable<'_>) -> bool {
-        let is_grpc_go = matches!(caller, Caller::Grpc(context) if is_grpc_go(&context.metadata));
         // Our own client retries calls, but leaves the reopening of a stream to its user.
         let is_stream = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
-        is_grpc_go
+        is_grpc_go(caller)
             || caller.client_version().is_some() && !is_stream
             || self.progress().outlook() != Outlook::QuorumGone
     }
@@ -240,7 +240,7 @@ impl Node {
     pub(crate) fn admit_local(&self, caller: &Caller) {
         if let Caller::Grpc(context) = caller {
             let (mut redirector, connection) = (self.redirector(), identify(&context.connection));
-            if !is_grpc_go(&context.metadata) {
+            if !is_grpc_go(caller) {
                 redirector.release(connection);
             }
             redirector.serve(connection);
