@@ -196,12 +196,9 @@ impl EntryBuffer {
     /// has reached `applied`.
     fn is_complete(&self, applied: u64) -> bool {
         let enough = self.truncated || self.bytes >= self.max_bytes || self.committed >= applied;
-        enough
-            && self
-                .entries
-                .last()
-                .is_none_or(|(last, _)| last.index.unwrap_or(0) <= self.committed)
-            && self.committed > 0
+        // A segment that repeats its first entry has the hard state that commits it in front.
+        let last = self.entries.last().map(|(last, _)| last.index.unwrap_or(0));
+        enough && last.map_or(self.committed < self.first, |last| last <= self.committed) && self.committed > 0
     }
 
     fn has_committed(&self) -> bool {

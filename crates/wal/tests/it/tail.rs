@@ -91,6 +91,20 @@ fn never_returns_overwritten_entries() {
 }
 
 #[test]
+fn reads_the_entry_that_a_segment_repeats_after_its_hard_state() {
+    let mut log = Log::new();
+    log.append(1, 1..=8, 4);
+    log.append(2, 5..=5, 5);
+    let snapshot = walpb::Snapshot {
+        index: Some(5),
+        term: Some(2),
+        conf_state: Some(api::pb::raftpb::ConfState::default()),
+    };
+    log.wal.save_snapshot(&snapshot).unwrap();
+    assert_eq!(read(&mut log.tail(5), (5, 2), 1 << 20), [(2, 5)]);
+}
+
+#[test]
 fn reads_across_segments_until_they_are_purged() {
     let mut log = Log::new();
     let mut tail = log.tail(1);
