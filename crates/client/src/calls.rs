@@ -144,6 +144,7 @@ impl Client {
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         // etcd's gRPC proxy may drop the response once the client has closed its side.
         let (_sender, mut receiver) = self
+            .with_movable_streams()
             .start_stream(path::LEASE_KEEP_ALIVE, &LeaseKeepAliveRequest { id }, true)
             .await?;
         receiver

@@ -124,6 +124,7 @@ pub struct Client {
     inner: Arc<Inner>,
     request_timeout: Option<Duration>,
     require_leader: bool,
+    has_movable_streams: bool,
     no_response_timeout: bool,
     unobserved: bool,
 }
@@ -145,6 +146,7 @@ impl Client {
         Client {
             request_timeout: options.request_timeout,
             require_leader: options.require_leader,
+            has_movable_streams: false,
             no_response_timeout: false,
             unobserved: false,
             inner: Arc::new(Inner {
@@ -193,6 +195,14 @@ impl Client {
     pub fn requiring_leader(&self) -> Client {
         Client {
             require_leader: true,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone whose streams an unfit member may end, because their user opens them again.
+    pub(crate) fn with_movable_streams(&self) -> Client {
+        Client {
+            has_movable_streams: true,
             ..self.clone()
         }
     }
@@ -392,6 +402,9 @@ impl Client {
         let mut metadata = self.inner.metadata.lock().clone();
         if self.require_leader {
             metadata.push("hasleader", "true");
+        }
+        if self.has_movable_streams {
+            metadata.push("quorate-movable", "true");
         }
         metadata
     }

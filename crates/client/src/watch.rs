@@ -25,7 +25,7 @@ impl Watch {
     /// The watch starts on the first call of [`Watch::next`].
     pub fn new(client: &Client, request: WatchCreateRequest) -> Watch {
         Watch {
-            client: client.clone(),
+            client: client.with_movable_streams(),
             request,
             stream: None,
             rejections: 0,

@@ -321,6 +321,8 @@ impl Watches {
         for (name, value) in &shared.watch_key.metadata {
             metadata.push(name.clone(), value.clone());
         }
+        // An unfit member may end this stream, because `run_shared` resumes the watch.
+        metadata.push("quorate-movable", "true");
         let (sender, mut responses) = self.upstream.stream(path::WATCH, &metadata).await?;
         let send = |union| {
             let request = WatchRequest {
