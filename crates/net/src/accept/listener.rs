@@ -26,7 +26,7 @@ pub struct Listener(Kind);
 
 enum Kind {
     Tcp(TcpListener),
-    Unix { listener: UnixListener, _file: SocketFile },
+    Unix { listener: UnixListener, _file: Option<SocketFile> },
 }
 
 /// An accepted socket that is not registered with a runtime, so that it can move to any thread.
@@ -81,8 +81,22 @@ impl Listener {
         remove_stale_socket(path)?;
         let listener = UnixListener::bind(path)?;
         listener.set_nonblocking(true)?;
-        let _file = SocketFile::at(path)?;
+        let _file = Some(SocketFile::at(path)?);
         Ok(Listener(Kind::Unix { listener, _file }))
+    }
+
+    /// Another handle to the socket, which stays open when that one is dropped.
+    ///
+    /// # Errors
+    /// The process has no free file descriptor.
+    pub fn try_clone(&self) -> io::Result<Listener> {
+        Ok(Listener(match &self.0 {
+            Kind::Tcp(listener) => Kind::Tcp(listener.try_clone()?),
+            Kind::Unix { listener, .. } => Kind::Unix {
+                listener: listener.try_clone()?,
+                _file: None,
+            },
+        }))
     }
 
     /// `None` for a Unix socket.
@@ -110,7 +124,7 @@ pub(super) enum AsyncListener {
     Tcp(tokio::net::TcpListener),
     Unix {
         listener: tokio::net::UnixListener,
-        _file: SocketFile,
+        _file: Option<SocketFile>,
     },
 }
 
