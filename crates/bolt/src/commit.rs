@@ -87,6 +87,9 @@ impl WriteTx<'_> {
         on_stage(Stage::Write);
         let base = Arc::clone(&self.tree.base);
         let writer: &mut Writer = &mut self.writer;
+        if let Some(announce) = &mut writer.announce {
+            announce(prepared.meta.fingerprint());
+        }
         let written = write_out(writer, &base, &mut prepared);
         if let Err(error) = &written {
             writer.poisoned = Some(error.to_string());

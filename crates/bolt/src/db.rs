@@ -88,6 +88,7 @@ pub(crate) struct Writer {
     pub merge_cursor: MergeCursor,
     pub plan: Option<Plan>,
     pub deferred: Option<DeferredWalk>,
+    pub announce: Option<Box<dyn FnMut(u64) + Send>>,
 }
 
 impl Db {
@@ -116,6 +117,7 @@ impl Db {
                 merge_cursor: MergeCursor::default(),
                 plan: None,
                 deferred: None,
+                announce: None,
             }),
             options,
         }
@@ -138,6 +140,11 @@ impl Db {
         writer.release_pages(base.meta.txid);
         self.update_page_counts(&writer);
         WriteTx::new(self, writer, base)
+    }
+
+    /// Calls `announce` with the [`ReadTx::fingerprint`] of each later commit, before any of its pages is written.
+    pub fn announce_commits(&self, announce: impl FnMut(u64) + Send + 'static) {
+        self.writer.lock().announce = Some(Box::new(announce));
     }
 
     /// Makes an empty commit, so that both meta pages describe the current state. Call it after building a file in

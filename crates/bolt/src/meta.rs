@@ -62,6 +62,13 @@ impl Meta {
         self.mark.saturating_mul(u64::from(self.page_size))
     }
 
+    /// The checksum that the meta page stores.
+    pub fn fingerprint(&self) -> u64 {
+        let mut page = [0; META_BYTES];
+        self.encode(0, &mut page);
+        u64_at(&page[HEADER..], CHECKSUM_AT)
+    }
+
     /// The page to write this meta to. Commits alternate between pages 0 and 1.
     pub fn page(&self) -> PageId {
         self.txid % 2

@@ -44,6 +44,11 @@ impl ReadTx {
         self.version.meta.txid
     }
 
+    /// Identifies the commit by its transaction ID, root page and size. Damage to other pages does not change it.
+    pub fn fingerprint(&self) -> u64 {
+        self.version.meta.fingerprint()
+    }
+
     /// The page size of the file, in bytes.
     pub fn page_size(&self) -> usize {
         self.version.handle.page_size
