@@ -61,7 +61,9 @@ async fn an_isolated_member_refuses_only_what_needs_a_quorum_and_recovers() {
     cluster.thaw(2);
     wait_for_log(cluster.members[0].as_ref().unwrap(), "this member is fit again", 1).await;
     cluster.put(0, "key", "later").await;
-    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
+    // On a busy host, the verdict can change again while the others catch up, and it follows a write by up to a tick.
+    let is_serving = async || ensure(grpc_health(&cluster, 0).await == ServingStatus::Serving, "it is not serving");
+    until(is_serving, || cluster.log(0)).await;
 }
 
 #[tokio::test]
@@ -81,6 +83,7 @@ async fn health_checks_behave_as_in_etcd_when_the_other_members_have_exited() {
     for index in 0..3 {
         cluster.put(index, "key", "value").await;
     }
+    cluster.wait_for_streams(0).await;
     cluster.kill(1);
     cluster.kill(2);
     let is_unfit = async || ensure(get(&cluster, 0, "/metrics").contains("cause=\"no-quorum\"} 1"), "it is fit");

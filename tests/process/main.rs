@@ -2,6 +2,7 @@
 
 mod audit;
 mod auth;
+mod auto_join;
 mod backup;
 mod diagnostics;
 mod disaster_recovery;
@@ -18,6 +19,7 @@ mod lifecycle;
 mod listeners;
 mod locks;
 mod log_messages;
+mod lost_data;
 mod maintenance;
 mod metric_coverage;
 mod multi_member;
@@ -29,6 +31,7 @@ mod permissions;
 mod proxy;
 mod quorum_loss;
 mod quotas;
+mod repair;
 mod request_limits;
 mod requests;
 mod restarts;

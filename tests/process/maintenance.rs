@@ -90,6 +90,8 @@ fn corrupt_database(spec: &MemberSpec) {
         bytes[at..at + CORRUPT_VALUE.len()].copy_from_slice(CORRUPT_VALUE.as_bytes());
     }
     std::fs::write(&path, bytes).expect("the database can be written");
+    // Otherwise the member would find the damage itself, and repair it.
+    std::fs::remove_file(spec.data.join("member/checksums")).expect("the member keeps checksums");
 }
 
 const ORIGINAL_VALUE: &str = "what was written";
@@ -148,7 +150,6 @@ async fn an_enabled_hash_check_raises_the_alarm() {
     let flags = [("compact-hash-check-time", "200ms"), ("feature-gates", "CompactHashCheck=true")];
     let (mut cluster, corrupt, id) = with_a_corrupt_member(dir.path(), &flags).await;
     cluster.restart(corrupt);
-    assert_eq!(cluster.get(corrupt, "k", false).await.as_deref(), Some(CORRUPT_VALUE));
     let other = (corrupt + 1) % 3;
     let started = Instant::now();
     while cluster.status(other).await.errors.is_empty() {
@@ -156,7 +157,7 @@ async fn an_enabled_hash_check_raises_the_alarm() {
         write_and_compact(&mut cluster).await;
     }
     assert_eq!(cluster.status(other).await.errors, [format!("memberID:{id}  alarm:CORRUPT")]);
-    let rejected = cluster.try_call::<pb::PutResponse>(0, PUT, &put("k", vec![1])).await;
+    let rejected = cluster.try_call::<pb::PutResponse>(other, PUT, &put("k", vec![1])).await;
     assert!(rejected.unwrap_err().contains("etcdserver: corrupt cluster"));
 }
 

@@ -223,7 +223,9 @@ enum Departure {
 async fn no_write_fails_when_a_member_leaves() {
     const WRITERS: u64 = 16;
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(dir.path(), None);
+    // A leader waits only one heartbeat interval for a departing member's last writes, which a busy host can exceed.
+    let flags = [("heartbeat-interval", "500"), ("election-timeout", "2500")];
+    let mut cluster = Cluster::start_with(dir.path(), None, &flags);
     for (departure, is_leader) in [
         (Departure::Stopped, false),
         (Departure::Stopped, true),

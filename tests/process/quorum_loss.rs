@@ -7,7 +7,7 @@ use client::{Client, Options};
 use pb::watch_request::RequestUnion;
 
 use testkit::cluster::{Cluster, PUT, RANGE};
-use testkit::wait::{WAIT_TIMEOUT, until};
+use testkit::wait::{WAIT_TIMEOUT, until, wait_for_log};
 
 fn client(cluster: &Cluster, index: usize, require_leader: bool) -> Client {
     let endpoint = format!("http://127.0.0.1:{}", cluster.specs[index].client_port);
@@ -46,6 +46,7 @@ async fn only_require_leader_clients_fail_fast_without_a_leader() {
     let (leader_required, default_client) = (client(&cluster, survivor, true), client(&cluster, survivor, false));
     let (_requests, mut strict_watch) = watch(&leader_required, "after").await;
     let (_default_requests, mut default_watch) = watch(&default_client, "after").await;
+    cluster.wait_for_streams(survivor).await;
     cluster.kill(leader);
     cluster.kill(other);
     let has_no_leader = async || {
@@ -103,4 +104,35 @@ async fn only_require_leader_clients_fail_fast_without_a_leader() {
     let (_requests, mut strict_watch) = watch(&leader_required, "after").await;
     cluster.put(survivor, "after", "3").await;
     assert!(strict_watch.message().await.expect("the stream is open").is_some());
+}
+
+/// The member cannot tell frozen peers from its own isolation, so it is unfit and would like its clients to leave.
+#[tokio::test]
+async fn an_unfit_member_keeps_the_errors_of_clients_that_cannot_move() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "before", "1").await;
+    let (leader_required, default_client) = (client(&cluster, 0, true), client(&cluster, 0, false));
+    let (_requests, mut strict_watch) = watch(&leader_required, "after").await;
+    let (_default_requests, mut default_watch) = watch(&default_client, "after").await;
+    cluster.freeze(1);
+    cluster.freeze(2);
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, strict_watch.message()).await;
+    assert_eq!(
+        ended.expect("the stream ends").expect_err("with an error").code,
+        api::Code::Unavailable
+    );
+    wait_for_log(cluster.members[0].as_ref().unwrap(), "this member is unfit", 1).await;
+    // Until the failover has ended, the member still expects a leader.
+    let fails_with_no_leader = async || match leader_required.put(&pb::PutRequest::default()).await {
+        Err(error) if error.is(api::Error::NoLeader) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    until(fails_with_no_leader, || cluster.log(0)).await;
+
+    cluster.thaw(1);
+    cluster.thaw(2);
+    cluster.put(1, "after", "2").await;
+    let event = default_watch.message().await.expect("the stream is open").expect("an event");
+    assert_eq!(event.events[0].kv.as_ref().expect("a key").key, "after");
 }

@@ -9,6 +9,7 @@ use bolt::WriteTx;
 use bytes::Bytes;
 use world::fail;
 
+use crate::checksums::{Checks, Entry, Position, Sums, small_sum};
 use crate::pending::{Epoch, EpochView};
 use crate::{BackendError, Bucket, Shared, Slot, Stage, schema};
 
@@ -68,8 +69,11 @@ impl Committer {
             Some(sealed) => {
                 // Cleared only if the commit succeeds.
                 self.failed = true;
-                write(&shared, &sealed, on_stage)?;
-                shared.publish(sealed.end.applied);
+                let checks = write(&shared, &sealed, on_stage)?;
+                shared.publish(sealed.end.applied, checks.clone());
+                if let Some((journal, checks)) = shared.journal().zip(checks) {
+                    journal.lock().committed(&checks.sums, shared.db.begin_read().fingerprint());
+                }
                 self.failed = false;
                 self.written.retain(|epoch| Arc::strong_count(epoch) > 1);
                 self.written.push(sealed.epoch);
@@ -103,24 +107,67 @@ impl Committer {
         let shared = self.slot.load_full();
         let reclaimed = shared.db.reclaim(max_pages)?;
         // Replace the base at once, because the old one pins the pages that were moved.
-        shared.rebase();
+        shared.rebase(shared.checks());
         self.failed = false;
         Ok(reclaimed)
     }
 }
 
-fn write(shared: &Shared, sealed: &EpochView, on_stage: &mut dyn FnMut(Stage)) -> Result<(), BackendError> {
+/// Returns the checksums of the new commit.
+fn write(
+    shared: &Shared,
+    sealed: &EpochView,
+    on_stage: &mut dyn FnMut(Stage),
+) -> Result<Option<Arc<Checks>>, BackendError> {
     fail::point("beforeStartDBTxn");
     let mut tx = shared.db.begin_write();
     fail::point("afterStartDBTxn");
-    write_small(&mut tx, sealed)?;
+    let mut small = 0;
+    write_small(&mut tx, sealed, &mut small)?;
     write_revisions(&mut tx, sealed)?;
     fail::point("commitBeforePreCommitHook");
-    write_applied(&mut tx, sealed)?;
+    write_applied(&mut tx, sealed, &mut small)?;
     fail::point("commitAfterPreCommitHook");
+    let checks = next_checks(shared, sealed, small);
     fail::point("beforeCommit");
     tx.commit_with_observer(on_stage)?;
     fail::point("afterCommit");
+    Ok(checks)
+}
+
+/// Computes the checksums after this commit, and hands them to the journal. `small` is the change of that sum.
+fn next_checks(shared: &Shared, sealed: &EpochView, small: u64) -> Option<Arc<Checks>> {
+    let before = shared.checks()?;
+    let added: Vec<Entry> = sealed.puts().map(|put| Entry::of(put.key, &put.value, before.header)).collect();
+    let mut deleted: Vec<Position> = sealed.deletes().flatten().map(|key| Position::of(*key)).collect();
+    deleted.sort_unstable();
+    let sums = Sums {
+        table: before.sums.table.changed(&added, &deleted),
+        small: before.sums.small.wrapping_add(small),
+        consistent_index: sealed.end.applied.map_or(before.sums.consistent_index, |(index, _)| index.0),
+    };
+    shared.journal()?.lock().prepare(&sums, &added, &deleted);
+    Some(Arc::new(Checks {
+        sums,
+        header: before.header,
+        damage: before.damage.clone(),
+    }))
+}
+
+/// Sets or deletes a key of a small bucket, and adds the change of the checksum to `sum`.
+fn change_small(
+    tx: &mut WriteTx<'_>,
+    (bucket, id): (Bucket, bolt::BucketId),
+    key: &[u8],
+    value: Option<&[u8]>,
+    sum: &mut u64,
+) -> Result<(), BackendError> {
+    let sum_of = |value: Option<&[u8]>| value.map_or(0, |value| small_sum(bucket, key, value));
+    *sum = sum.wrapping_sub(sum_of(tx.get(id, key)?)).wrapping_add(sum_of(value));
+    match value {
+        Some(value) => tx.put(id, key, value)?,
+        None => _ = tx.delete(id, key)?,
+    }
     Ok(())
 }
 
@@ -130,7 +177,7 @@ fn bucket_of(tx: &mut WriteTx<'_>, bucket: Bucket) -> Result<bolt::BucketId, Bac
 }
 
 /// Writes the changes to the small buckets, only the newest for each key.
-fn write_small(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendError> {
+fn write_small(tx: &mut WriteTx<'_>, sealed: &EpochView, sum: &mut u64) -> Result<(), BackendError> {
     let mut newest: BTreeMap<(Bucket, &Bytes), Option<&Bytes>> = BTreeMap::new();
     for op in sealed.small() {
         newest.insert((op.bucket, &op.key), op.value.as_ref());
@@ -142,12 +189,7 @@ fn write_small(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendEr
             _ => bucket_of(tx, bucket)?,
         };
         current = Some((bucket, id));
-        match value {
-            Some(value) => tx.put(id, key, value)?,
-            None => {
-                tx.delete(id, key)?;
-            }
-        }
+        change_small(tx, (bucket, id), key, value.map(|value| &value[..]), sum)?;
     }
     Ok(())
 }
@@ -168,12 +210,12 @@ fn write_revisions(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), Backe
     Ok(())
 }
 
-fn write_applied(tx: &mut WriteTx<'_>, sealed: &EpochView) -> Result<(), BackendError> {
+fn write_applied(tx: &mut WriteTx<'_>, sealed: &EpochView, sum: &mut u64) -> Result<(), BackendError> {
     let Some((index, term)) = sealed.end.applied else { return Ok(()) };
-    let meta = bucket_of(tx, Bucket::Meta)?;
-    tx.put(meta, schema::CONSISTENT_INDEX, &index.0.to_be_bytes())?;
+    let meta = (Bucket::Meta, bucket_of(tx, Bucket::Meta)?);
+    change_small(tx, meta, schema::CONSISTENT_INDEX, Some(&index.0.to_be_bytes()), sum)?;
     if term.0 > 0 {
-        tx.put(meta, schema::TERM, &term.0.to_be_bytes())?;
+        change_small(tx, meta, schema::TERM, Some(&term.0.to_be_bytes()), sum)?;
     }
     Ok(())
 }

@@ -9,6 +9,9 @@ pub enum BackendError {
     /// A page of the file is corrupt.
     #[error(transparent)]
     Page(#[from] bolt::PageError),
+    /// The content differs from its checksum, or a database with checksums has a corrupt page.
+    #[error("the database is damaged: {0}")]
+    Damaged(String),
     /// The storage engine rejected a change that exceeds its limits.
     #[error("the database rejected a change: {0}")]
     Refused(#[from] bolt::TxError),

@@ -11,24 +11,27 @@
 //! | --- | --- |
 //! | `batch` | a set of changes that commits atomically |
 //! | `pending` | the append-only buffer of uncommitted batches |
-//! | `view` | reading the file and the pending batches as one database |
+//! | `view`, `keys` | reading the file and the pending batches as one database |
 //! | `commit` | writing the pending batches to the file |
+//! | `checksums` | detecting damage to the file's content |
 //! | `open` | opening the file and creating the buckets |
 //! | `schema` | the keys and encodings of the small buckets (all except `key`) |
 
 mod batch;
 mod bucket;
+mod checksums;
 mod commit;
 mod deprecated;
 mod error;
+mod keys;
 mod open;
 mod pending;
 pub mod schema;
 mod view;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use api::{RaftIndex, Term};
 use arc_swap::ArcSwap;
@@ -38,11 +41,14 @@ use world::fail;
 pub use batch::{Batch, RevisionKey};
 pub use bolt::{OpenError, Reclaimed, Stage};
 pub use bucket::Bucket;
+pub use checksums::{Checksums, Digest, Unusable, remove_checksums};
 pub use commit::{Committed, Committer};
 pub use error::BackendError;
+pub use keys::{AscendingReader, Entries, KeyReader};
 pub use open::Options;
-pub use view::{AscendingReader, Entries, KeyReader, ReadView, Value, Visit};
+pub use view::{ReadView, Value, Visit};
 
+use checksums::{Checks, Journal, Startup};
 use pending::{Epoch, EpochView};
 use view::State;
 use world::recovery::{RecoveryPath, mark};
@@ -74,6 +80,9 @@ pub(crate) struct Shared {
     committed_index: AtomicU64,
     pending: PendingCounts,
     batch_limit: usize,
+    /// With checksums: set until the keys are read, and `journal` afterward.
+    startup: Mutex<Option<Startup>>,
+    journal: OnceLock<(Arc<Mutex<Journal>>, Option<Unusable>)>,
 }
 
 /// The size of the uncommitted batches.
@@ -154,14 +163,45 @@ impl Backend {
         view: &'v ReadView,
         visit: &mut dyn FnMut(&'v [u8], &'v [u8]),
     ) -> Result<(), BackendError> {
-        let entries = view.keys()?.entries()?;
-        if !self.slot.load().db.finish_walk(view.base(), visit)? {
-            for entry in entries {
-                let (key, value) = entry?;
+        let shared = self.slot.load_full();
+        let mut walk = |check: &mut dyn FnMut(&[u8], &[u8])| {
+            let mut both = |key: &'v [u8], value: &'v [u8]| {
+                check(key, value);
                 visit(key, value);
+            };
+            let entries = view.keys()?.entries()?;
+            if !shared.db.finish_walk(view.base(), &mut both)? {
+                for entry in entries {
+                    let (key, value) = entry?;
+                    both(key, value);
+                }
             }
-        }
+            Ok(())
+        };
+        let Some(startup) = shared.startup.lock().take() else {
+            return walk(&mut |_, _| {});
+        };
+        let started = startup.finish(view.base(), walk)?;
+        let journal = started.journal.clone();
+        shared.db.announce_commits(move |fingerprint| journal.lock().announce(fingerprint));
+        shared.journal.get_or_init(|| (started.journal, started.rebuilt));
+        shared.rebase(Some(Arc::new(started.checks)));
         Ok(())
+    }
+
+    /// The first damage that a read of this database has found.
+    pub fn damage(&self) -> Option<String> {
+        self.slot.load().state.load().checks.as_ref()?.damage.get().cloned()
+    }
+
+    /// Why the checksums were computed from the database's content, so that they prove nothing about earlier damage.
+    pub fn rebuilt_checksums(&self) -> Option<Unusable> {
+        self.slot.load().journal.get()?.1
+    }
+
+    /// Takes the last failure to write the checksum file. Never waits for the disk.
+    pub fn take_checksum_failure(&self) -> Option<std::io::Error> {
+        self.slot.load().journal.get()?.0.try_lock()?.failure.take()
     }
 
     /// Bytes up to the file's high-water mark as of the last commit ("db size", the quota's measure).
@@ -239,12 +279,14 @@ impl Shared {
         newest: Option<RevisionKey>,
         applied: Option<(RaftIndex, Term)>,
         batch_limit: usize,
+        startup: Option<Startup>,
     ) -> Shared {
         let epoch = Arc::new(Epoch::default());
         let (index, term) = applied.unwrap_or_default();
         let state = State {
             base: db.begin_read(),
             base_applied: applied,
+            checks: None,
             sealed: None,
             active: epoch.clone(),
         };
@@ -257,7 +299,17 @@ impl Shared {
             committed_index: AtomicU64::new(index.0),
             pending: PendingCounts::default(),
             batch_limit,
+            startup: Mutex::new(startup),
+            journal: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn checks(&self) -> Option<Arc<Checks>> {
+        self.state.load().checks.clone()
+    }
+
+    pub(crate) fn journal(&self) -> Option<&Mutex<Journal>> {
+        Some(&self.journal.get()?.0)
     }
 
     fn append(&self, batch: Batch) {
@@ -299,6 +351,7 @@ impl Shared {
         self.state.store(Arc::new(State {
             base: before.base.clone(),
             base_applied: before.base_applied,
+            checks: before.checks.clone(),
             sealed: Some(sealed.clone()),
             active: appender.epoch.clone(),
         }));
@@ -306,13 +359,14 @@ impl Shared {
     }
 
     /// Replaces the base and the sealed epoch with the new commit, for all later views.
-    pub(crate) fn publish(&self, applied: Option<(RaftIndex, Term)>) {
+    pub(crate) fn publish(&self, applied: Option<(RaftIndex, Term)>, checks: Option<Arc<Checks>>) {
         let before = self.state.load();
         let sealed = before.sealed.as_ref().expect("published without a sealed epoch");
         let base_applied = applied.or(before.base_applied);
         self.state.store(Arc::new(State {
             base: self.db.begin_read(),
             base_applied,
+            checks,
             sealed: None,
             active: before.active.clone(),
         }));
@@ -324,13 +378,14 @@ impl Shared {
         self.pending.bytes.fetch_sub(sealed.end.bytes, Ordering::Relaxed);
     }
 
-    /// Replaces the base after a defragmentation step, which changes no content.
-    pub(crate) fn rebase(&self) {
+    /// Replaces the base without a change of content, as after a defragmentation step.
+    pub(crate) fn rebase(&self, checks: Option<Arc<Checks>>) {
         let before = self.state.load();
         assert!(before.sealed.is_none(), "reclaimed during a commit");
         self.state.store(Arc::new(State {
             base: self.db.begin_read(),
             base_applied: before.base_applied,
+            checks,
             sealed: None,
             active: before.active.clone(),
         }));

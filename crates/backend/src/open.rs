@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bolt::{Db, Verify};
 
+use crate::checksums::{Checksums, Startup};
 use crate::{BackendError, Bucket, RevisionKey, Shared, schema};
 
 /// The options of [`crate::Backend::open`].
@@ -25,6 +26,7 @@ pub struct Options {
     /// The caller promises to run [`crate::Backend::read_keys`] before the first commit. That walk then also finds the
     /// free pages.
     pub reads_keys: bool,
+    pub checksums: Option<Checksums>,
 }
 
 impl Default for Options {
@@ -37,6 +39,7 @@ impl Default for Options {
             verify: false,
             settled: false,
             reads_keys: false,
+            checksums: None,
         }
     }
 }
@@ -56,6 +59,8 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
         settled: options.settled,
     };
     let db = Db::open(disk, path, bolt_options)?;
+    let begin = |checksums| Startup::begin(disk, checksums, &db.begin_read());
+    let startup = options.checksums.as_ref().map(begin).transpose()?;
     if !options.read_only {
         create_buckets(&db)?;
     }
@@ -68,18 +73,23 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     let newest = newest?;
     let applied = schema::read_applied(&base)?;
     drop(base);
-    Ok(Shared::new(db, newest, applied, options.batch_limit.max(1)))
+    Ok(Shared::new(db, newest, applied, options.batch_limit.max(1), startup))
 }
 
-/// Creates all missing buckets in one commit.
-fn create_buckets(db: &Db) -> Result<(), BackendError> {
-    let base = db.begin_read();
+pub(crate) fn missing_buckets(base: &bolt::ReadTx) -> Result<Vec<Bucket>, BackendError> {
     let mut missing = Vec::new();
     for bucket in Bucket::ALL {
         if base.bucket(bucket.name())?.is_none() {
             missing.push(bucket);
         }
     }
+    Ok(missing)
+}
+
+/// Creates all missing buckets in one commit.
+fn create_buckets(db: &Db) -> Result<(), BackendError> {
+    let base = db.begin_read();
+    let missing = missing_buckets(&base)?;
     if missing.is_empty() {
         return Ok(());
     }
@@ -94,7 +104,7 @@ fn create_buckets(db: &Db) -> Result<(), BackendError> {
 }
 
 /// The last key of the `key` bucket. An invalid one, from a corrupt or foreign file, is left for `mvcc` to report.
-fn newest_revision(base: &bolt::ReadTx) -> Result<Option<RevisionKey>, BackendError> {
+pub(crate) fn newest_revision(base: &bolt::ReadTx) -> Result<Option<RevisionKey>, BackendError> {
     let Some(bucket) = base.bucket(Bucket::Key.name())? else {
         return Ok(None);
     };

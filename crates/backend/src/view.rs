@@ -7,9 +7,10 @@ use std::sync::Arc;
 use api::{RaftIndex, Term};
 use bytes::Bytes;
 
+use crate::checksums::{Checks, Position};
 use crate::pending::{Epoch, EpochView};
 use crate::schema;
-use crate::{BackendError, Bucket, RevisionKey};
+use crate::{BackendError, Bucket, KeyReader, RevisionKey};
 
 /// Called with a key and its value; `Break` ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
@@ -20,6 +21,8 @@ pub(crate) struct State {
     pub base: bolt::ReadTx,
     /// The consistent index and term in `base`.
     pub base_applied: Option<(RaftIndex, Term)>,
+    /// The checksums of `base`.
+    pub checks: Option<Arc<Checks>>,
     /// The epoch that is being committed.
     pub sealed: Option<EpochView>,
     pub active: Arc<Epoch>,
@@ -69,13 +72,27 @@ impl ReadView {
     }
 
     /// The uncommitted epochs, newest first.
-    fn pending(&self) -> impl DoubleEndedIterator<Item = &EpochView> {
+    pub(crate) fn pending(&self) -> impl DoubleEndedIterator<Item = &EpochView> {
         self.state.sealed.iter().chain(std::iter::once(&self.active)).rev()
     }
 
     fn bucket(&self, bucket: Bucket) -> Result<bolt::Bucket<'_>, BackendError> {
-        let found = self.state.base.bucket(bucket.name())?;
-        found.ok_or(BackendError::MissingBucket(bucket.title()))
+        let found = self.state.base.bucket(bucket.name()).map_err(|error| self.damaged(error))?;
+        found.ok_or_else(|| self.damaged(BackendError::MissingBucket(bucket.title())))
+    }
+
+    pub(crate) fn checks(&self) -> Option<&Checks> {
+        self.state.checks.as_deref()
+    }
+
+    /// Records a failed read of a database with checksums as damage.
+    #[cold]
+    pub(crate) fn damaged(&self, error: impl Into<BackendError>) -> BackendError {
+        match (self.checks(), error.into()) {
+            (Some(checks), BackendError::Damaged(problem)) => checks.fail(problem),
+            (Some(checks), error) => checks.fail(error),
+            (None, error) => error,
+        }
     }
 
     /// The consistent index of this view and its term. `None` in a new database.
@@ -134,29 +151,42 @@ impl ReadView {
     /// Visits the entries with `from <= key` and (unless `to` is empty) `key < to`, in key order.
     pub fn scan(&self, bucket: Bucket, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         if bucket == Bucket::Key {
-            self.scan_keys(from, to, visit)
+            self.scan_keys(from, to, false, visit)
         } else {
             self.scan_small(bucket, from, to, visit)
         }
     }
 
-    fn scan_keys(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
+    /// As [`ReadView::scan`] of the `key` bucket, but also visits a record whose header is intact and whose value is
+    /// damaged. A compaction must be able to delete that.
+    pub fn scan_headers(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
+        self.scan_keys(from, to, true, visit)
+    }
+
+    fn scan_keys(&self, from: &[u8], to: &[u8], tolerates_values: bool, visit: Visit<'_>) -> Result<(), BackendError> {
         let deletes = self.pending().any(|p| p.end.deletes > 0);
+        let is_inside = |key: &[u8]| key >= from && (to.is_empty() || key < to);
+        let first = RevisionKey::parse(from).filter(|at| at.revision.main >= 0).unwrap_or_default();
+        let mut expected = self.checks().map(|checks| (checks, checks.sums.table.from(Position::of(first))));
         let mut cursor = self.bucket(Bucket::Key)?.cursor();
-        let mut element = cursor.seek(from)?;
-        while let Some((key, value)) = element {
-            if !to.is_empty() && key >= to {
-                return Ok(());
+        let mut element = cursor.seek(from);
+        loop {
+            let found = element
+                .map_err(|error| self.damaged(error))?
+                .filter(|(key, _)| to.is_empty() || *key < to);
+            if let Some((checks, entries)) = &mut expected {
+                let entry = entries.next().filter(|entry| entry.position.key().with_bytes(is_inside));
+                checks.compare(entry, found, tolerates_values)?;
             }
+            let Some((key, value)) = found else { break };
             let is_deleted = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));
             if !is_deleted && visit(key, value).is_break() {
                 return Ok(());
             }
-            element = cursor.next()?;
+            element = cursor.next();
         }
         // Every pending revision is newer than all in the file, as `append` asserts. If `from` is not a revision
         // (usually it is empty), start at the first one.
-        let first = RevisionKey::parse(from).unwrap_or_default();
         for put in self.pending().rev().flat_map(|p| p.puts_from(first)) {
             let flow = put.key.with_bytes(|key| {
                 if key < from || (deletes && self.deleted(put.key)) {
@@ -174,7 +204,7 @@ impl ReadView {
         Ok(())
     }
 
-    fn deleted(&self, key: RevisionKey) -> bool {
+    pub(crate) fn deleted(&self, key: RevisionKey) -> bool {
         self.pending().any(|p| p.deleted(key))
     }
 
@@ -281,6 +311,7 @@ impl ReadView {
         ReadView::new(Arc::new(State {
             base: self.state.base.clone(),
             base_applied: self.state.base_applied,
+            checks: self.state.checks.clone(),
             sealed: None,
             active: Arc::default(),
         }))
@@ -289,117 +320,5 @@ impl ReadView {
     /// The read transaction of the base commit, for tools that walk the file.
     pub fn base(&self) -> &bolt::ReadTx {
         &self.state.base
-    }
-}
-
-/// Reads bucket `key` of one view.
-#[derive(Clone, Copy)]
-pub struct KeyReader<'v> {
-    view: &'v ReadView,
-    bucket: bolt::Bucket<'v>,
-}
-
-impl<'v> KeyReader<'v> {
-    pub fn get(&self, key: RevisionKey) -> Result<Option<Value<'v>>, BackendError> {
-        if let Some(found) = self.find_pending(key) {
-            return Ok(found);
-        }
-        let value = key.with_bytes(|bytes| self.bucket.get(bytes))?;
-        Ok(value.map(Value::Stored))
-    }
-
-    /// Looks a revision up in the pending batches. `Some(None)` means that they delete it, and `None` that they do not
-    /// change it.
-    fn find_pending(&self, key: RevisionKey) -> Option<Option<Value<'v>>> {
-        let view = self.view;
-        for epoch_view in view.pending() {
-            if let Some(value) = epoch_view.find(key) {
-                return Some((!view.deleted(key)).then_some(Value::Pending(value)));
-            }
-        }
-        view.deleted(key).then_some(None)
-    }
-
-    /// A reader for many lookups in ascending order.
-    pub fn ascending(self) -> AscendingReader<'v> {
-        AscendingReader {
-            keys: self,
-            cursor: self.bucket.cursor(),
-            last: None,
-        }
-    }
-
-    /// Iterates over all records, for startup.
-    ///
-    /// # Panics
-    /// If the view has uncommitted changes.
-    pub fn entries(self) -> Result<Entries<'v>, BackendError> {
-        let pending = self.view.pending().any(|p| p.end.operations > 0);
-        assert!(!pending, "startup scan of a database with uncommitted changes");
-        Ok(Entries {
-            cursor: self.bucket.cursor(),
-            started: false,
-        })
-    }
-}
-
-/// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
-const MAX_FORWARD_STEPS: i64 = 8;
-
-/// Reads the `key` bucket of one view. It is fastest in ascending order, because it finds a nearby revision from the
-/// previous one.
-pub struct AscendingReader<'v> {
-    keys: KeyReader<'v>,
-    cursor: bolt::Cursor<'v>,
-    /// The cursor's position.
-    last: Option<RevisionKey>,
-}
-
-impl<'v> AscendingReader<'v> {
-    pub fn get(&mut self, key: RevisionKey) -> Result<Option<Value<'v>>, BackendError> {
-        if let Some(found) = self.keys.find_pending(key) {
-            return Ok(found);
-        }
-        let near = |last: RevisionKey| last < key && key.revision.main - last.revision.main <= MAX_FORWARD_STEPS;
-        key.with_bytes(|bytes| {
-            if self.last.is_some_and(near) {
-                for _ in 0..MAX_FORWARD_STEPS {
-                    let Some((stored, value)) = self.cursor.next()? else { break };
-                    if stored >= bytes {
-                        return Ok(self.match_at_cursor(bytes, stored, value));
-                    }
-                }
-            }
-            match self.cursor.seek(bytes)? {
-                Some((stored, value)) => Ok(self.match_at_cursor(bytes, stored, value)),
-                None => {
-                    self.last = None;
-                    Ok(None)
-                }
-            }
-        })
-    }
-
-    /// Records the cursor's position, which is the first stored key at or after `key`. Returns the value if the keys
-    /// are equal.
-    fn match_at_cursor(&mut self, key: &[u8], stored: &[u8], value: &'v [u8]) -> Option<Value<'v>> {
-        self.last = RevisionKey::parse(stored);
-        (stored == key).then_some(Value::Stored(value))
-    }
-}
-
-/// The records of the `key` bucket in order, borrowed from the file.
-pub struct Entries<'v> {
-    cursor: bolt::Cursor<'v>,
-    started: bool,
-}
-
-impl<'v> Iterator for Entries<'v> {
-    type Item = Result<bolt::Element<'v>, BackendError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let element = if self.started { self.cursor.next() } else { self.cursor.first() };
-        self.started = true;
-        element.map_err(BackendError::from).transpose()
     }
 }

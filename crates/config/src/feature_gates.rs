@@ -57,6 +57,8 @@ pub const GATES: &[Gate] = &[
     gate("LeaseCheckpoint", Stage::Alpha),
     gate("LeaseCheckpointPersist", Stage::Alpha),
     gate("PriorityRequest", Stage::Alpha),
+    // Not in etcd.
+    gate("SelfRepair", Stage::Beta),
     gate("SetMemberLocalAddr", Stage::Alpha),
     // Not in etcd.
     gate("StepAside", Stage::Beta),

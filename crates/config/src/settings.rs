@@ -238,6 +238,9 @@ pub struct Config {
     pub backup_to: String,
     /// From 0 to 100. Leadership moves to a fit voter with a higher one.
     pub leader_priority: u64,
+    pub auto_join: bool,
+    pub auto_join_insecure: bool,
+    pub scrub_interval: GoDuration,
     /// This member is meant to stay a learner.
     pub standby: bool,
     /// The member's failure domain; empty if it is not known.

@@ -27,6 +27,16 @@ pub struct Prepared {
     pub retention: Retention,
 }
 
+impl Prepared {
+    /// The members at bootstrap, even if a WAL exists.
+    ///
+    /// # Errors
+    /// The bootstrap flags are invalid, or a DNS lookup fails.
+    pub fn configured_cluster(&self) -> Result<InitialCluster, Refusal> {
+        initial_cluster(&self.config)
+    }
+}
+
 /// A startup failure, classified by the message under which etcd logs it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

@@ -60,6 +60,7 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     check_backup(config)?;
     check_audit(config)?;
     check_placement(config)?;
+    check_auto_join(config)?;
     if config.compact_hash_check_time <= GoDuration::default() {
         return invalid(format!(
             "--compact-hash-check-time must be >0 (set to {})",
@@ -74,6 +75,23 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
         );
     }
     check_tls_versions(&config.tls_min_version, &config.tls_max_version, &config.cipher_suites)
+}
+
+/// A join needs no user, so only a certificate can authorize it.
+fn check_auto_join(config: &Config) -> Result<(), Invalid> {
+    let has_certificates = !config.peer_trusted_ca_file.is_empty() && !config.peer_cert_file.is_empty();
+    let is_authenticated = has_certificates && config.listen_peer_urls.iter().all(|url| url.is_secure());
+    if config.auto_join && !is_authenticated && !config.auto_join_insecure {
+        return invalid(
+            "--auto-join needs https peer URLs, --peer-cert-file and --peer-trusted-ca-file; on a trusted network, set \
+             --auto-join-insecure instead"
+                .to_owned(),
+        );
+    }
+    if config.auto_join && !config.discovery_endpoints.is_empty() {
+        return invalid("--auto-join cannot be combined with --discovery-endpoints; use --initial-cluster".to_owned());
+    }
+    Ok(())
 }
 
 fn check_placement(config: &Config) -> Result<(), Invalid> {

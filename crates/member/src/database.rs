@@ -58,6 +58,9 @@ impl DatabaseFile {
     /// # Errors
     /// A disk operation failed. The next startup succeeds whether or not the rename happened.
     pub fn take_received(&self, index: u64) -> io::Result<()> {
+        if let Some(checksums) = &self.options.checksums {
+            backend::remove_checksums(&self.disk, &checksums.path)?;
+        }
         self.disk.rename(&self.received(index), &self.path())?;
         self.disk.sync_dir(&self.snap_dir)
     }

@@ -15,7 +15,8 @@
 //! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route`] derives from those
 //!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
+//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`], [`maintenance`],
+//!    [`repair`] and [`join`].
 
 pub mod admission;
 pub mod alarms;
@@ -29,6 +30,7 @@ pub mod driver;
 pub mod duties;
 pub mod fitness;
 pub mod handles;
+pub mod join;
 pub mod lessor;
 pub mod limits;
 pub mod maintenance;
@@ -37,6 +39,7 @@ pub mod prefix_quota;
 pub mod propose;
 pub mod quota;
 pub mod removal;
+pub mod repair;
 pub mod replicate;
 pub mod request;
 pub mod snapshot;

@@ -135,7 +135,7 @@ impl CompactJob {
         let mut deletes = Vec::new();
         let view = self.core.backend.view();
         let end = Revision::new(self.revision + 1, 0).to_key();
-        view.scan(Bucket::Key, &from.to_key(), &end, &mut |key, value| {
+        view.scan_headers(&from.to_key(), &end, &mut |key, value| {
             let Some(at) = RevisionKey::parse(key) else {
                 invalid_key = Some(key.to_vec());
                 return ControlFlow::Break(());
@@ -190,7 +190,7 @@ impl CompactJob {
             revision: self.revision,
             compact_revision: self.previous,
         };
-        if self.store_hash {
+        if self.store_hash && self.core.backend.damage().is_none() {
             self.core.hashes.insert(hash, self.has_keys);
         }
         self.phase = Phase::Done(hash);

@@ -35,6 +35,11 @@ pub enum MvccError {
 }
 
 impl MvccError {
+    /// Whether a database with checksums has found damage, which [`backend::Backend::damage`] then reports.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, MvccError::Backend(BackendError::Damaged(_)))
+    }
+
     /// The error to return to the client, or `None` if this is not a client error.
     pub fn api(&self) -> Option<api::Error> {
         match self {

@@ -103,6 +103,13 @@ fn put_number(out: &mut BytesMut, field: u64, number: i64) {
     }
 }
 
+/// A checksum of all that startup reads from a stored pair, which is everything but the value's content.
+pub fn header_checksum(stored: &[u8]) -> u32 {
+    let Ok(kv) = Kv::parse(stored) else { return 0 };
+    let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease, kv.value.len() as i64];
+    crc32c::crc32c_append(crc32c::crc32c(kv.key), numbers.map(i64::to_le_bytes).as_flattened())
+}
+
 /// Decodes a stored pair. The message shares the key and value bytes.
 pub fn message(stored: &Bytes) -> Result<mvccpb::KeyValue, MvccError> {
     mvccpb::KeyValue::decode(stored.clone()).map_err(|_| MvccError::Malformed)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use api::pb::etcdserverpb::request_op::Request;
-use api::pb::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
+use api::pb::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse};
 use api::pb::quorate::SpaceResponse;
 use api::{LeaseId, Revision};
 use arc_swap::ArcSwap;
@@ -206,6 +206,21 @@ impl Store {
         let mut operations = Vec::new();
         txn::flatten(request, path.succeeded, &mut path.nested(), &mut operations);
         Ok(operations)
+    }
+
+    /// Reads what the effect of a put would depend on now. The applier cannot go on if that is damaged.
+    pub fn check_put_inputs(&self, put: &PutRequest) -> Result<(), MvccError> {
+        let reads_previous = put.ignore_value || put.ignore_lease;
+        let read = |reader: &Reader<'_>| reads_previous.then(|| reader.get(&put.key)).transpose();
+        self.inner.core.load().read(0, read).map(drop)
+    }
+
+    /// As [`Store::check_put_inputs`], for a transaction.
+    pub fn check_txn_inputs(&self, request: &TxnRequest) -> Result<(), MvccError> {
+        self.plan(request)?.into_iter().try_for_each(|operation| match operation {
+            Request::RequestPut(put) => self.check_put_inputs(put),
+            _ => Ok(()),
+        })
     }
 
     /// Whether a key is known to have existed at this revision. Of compacted revisions, that is known only for

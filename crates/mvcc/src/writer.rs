@@ -82,6 +82,8 @@ pub struct Writer {
     unfinished_compaction: Option<CompactJob>,
     counter: OpCounter,
     meters: Arc<Meters>,
+    /// Damage that has left the current response incomplete.
+    unreadable: Option<MvccError>,
 }
 
 impl Writer {
@@ -100,6 +102,7 @@ impl Writer {
             unfinished_compaction: None,
             counter: OpCounter::default(),
             meters: Arc::default(),
+            unreadable: None,
         };
         writer.unfinished_compaction = restored.unfinished.map(|unfinished| {
             CompactJob::new(&writer.store, writer.core.clone(), unfinished.to, unfinished.previous, false)
@@ -159,6 +162,26 @@ impl Writer {
         self.counter.deletes += keys.len() as u64;
         self.end_txn();
         Ok(deleted)
+    }
+
+    /// With checksums, call it after each request. If there is an error, the request took effect, but its response lacks
+    /// data that is damaged.
+    pub fn take_unreadable(&mut self) -> Option<MvccError> {
+        self.unreadable.take()
+    }
+
+    /// Runs a read on which only the response depends. Damage does not keep the change from being applied.
+    fn read_for_response<T: Default>(
+        &mut self,
+        read: impl FnOnce(&Reader<'_>) -> Result<T, MvccError>,
+    ) -> Result<T, MvccError> {
+        match self.reader().and_then(|reader| read(&reader)) {
+            Err(error) if error.is_damage() => {
+                self.unreadable = Some(error);
+                Ok(T::default())
+            }
+            result => result,
+        }
     }
 
     /// Returns and resets the operation counts. Call it after each request, even a failed one.
@@ -291,7 +314,7 @@ impl Writer {
             responses.push(response(match op {
                 Request::RequestRange(r) => {
                     self.counter.ranges += 1;
-                    Response::ResponseRange(self.reader()?.range(r)?.into_message()?)
+                    Response::ResponseRange(self.read_for_response(|reader| reader.range(r)?.into_message())?)
                 }
                 Request::RequestPut(r) => Response::ResponsePut(self.apply_put(r, leases)?),
                 Request::RequestDeleteRange(r) => Response::ResponseDeleteRange(self.apply_delete(r, leases)?),
@@ -311,12 +334,12 @@ impl Writer {
 
     fn apply_put(&mut self, request: &PutRequest, leases: &mut dyn LeaseSink) -> Result<PutResponse, MvccError> {
         let mut previous = None;
-        if request.prev_kv || request.ignore_value || request.ignore_lease {
+        if request.ignore_value || request.ignore_lease {
             self.counter.prev_lookups += 1;
-            previous = self.reader()?.get(&request.key)?;
-            if previous.is_none() && (request.ignore_value || request.ignore_lease) {
-                return Err(MvccError::KeyNotFound);
-            }
+            previous = Some(self.reader()?.get(&request.key)?.ok_or(MvccError::KeyNotFound)?);
+        } else if request.prev_kv {
+            self.counter.prev_lookups += 1;
+            previous = self.read_for_response(|reader| reader.get(&request.key))?;
         }
         let before = previous.as_ref().map(|stored| Kv::parse(stored)).transpose()?;
         let (mut value, mut lease) = (&request.value[..], request.lease);
@@ -396,10 +419,9 @@ impl Writer {
         let mut prev_kvs: Vec<KeyValue> = Vec::new();
         if request.prev_kv {
             self.counter.ranges += 1;
-            let reader = self.reader()?;
-            for (_, at) in &found {
-                prev_kvs.push(kv::message(&reader.value(*at)?.to_bytes())?);
-            }
+            prev_kvs = self.read_for_response(|reader| {
+                found.iter().map(|(_, at)| kv::message(&reader.value(*at)?.to_bytes())).collect()
+            })?;
         }
         for (key, _) in &found {
             self.tombstone(key)?;

@@ -7,7 +7,9 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -20,6 +22,24 @@ use crate::deadlines::Deadlines;
 use crate::direct_write;
 use crate::hooks::{Io, PeerEndpoints};
 use crate::transport::Transport;
+
+/// Serves one request with `answer`, for a process that has no transport yet.
+///
+/// # Errors
+/// The connection failed, or the request did not arrive within `timeout`.
+pub async fn serve_once(
+    stream: impl Io + 'static,
+    timeout: Duration,
+    answer: impl Fn(&str) -> Response<Bytes>,
+) -> io::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(answer(request.uri().path()).map(Body::full)))
+    });
+    let serving = http1::Builder::new()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    tokio::time::timeout(timeout, serving).await?.map_err(io::Error::other)
+}
 
 impl Transport {
     /// Serves an accepted connection, after any TLS handshake, until it closes. Once `stop` is true, a request in

@@ -61,7 +61,7 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
     }
     let prepared = config::load(arguments, environment).and_then(config::startup::prepare);
     match prepared {
-        Ok(prepared) => match run::run(&prepared) {
+        Ok(prepared) => match run::run(&prepared).inspect_err(log_advice) {
             Ok(()) => 0,
             Err(run::RunError::Refused(refusal)) => refusal.report().0 as u8,
             // etcd panics on a database that it cannot open, so this exits with a panic's status.
@@ -83,6 +83,15 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
             Err(error) => log::fatal("discovery failed", &[log::error_field(&error)]),
         },
         Err(config::Exit(status)) => status as u8,
+    }
+}
+
+/// Advice gets its own line, because the last one must stay as in etcd.
+fn log_advice(error: &run::RunError) {
+    if let run::RunError::Open(error) = error
+        && let Some(advice) = error.advice()
+    {
+        log::error("this member's data is damaged", &[log::field("advice", advice)]);
     }
 }
 

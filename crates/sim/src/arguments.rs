@@ -30,7 +30,7 @@ pub fn usage() -> String {
     format!(
         "usage: sim [--seeds N] [--from S] [--report FILE] [--keep-going] [--shrink] [--verbose]\n\
          \x20          [--members 1..7] [--seconds VIRTUAL] [--until MICROSECONDS] [--operations {}] [--quota BYTES]\n\
-         \x20          [--long-delays] [--gray] [--without PART,...] [--planted BUG] [--canaries TIMES]\n\
+         \x20          [--long-delays] [--gray] [--damage] [--without PART,...] [--planted BUG] [--canaries TIMES]\n\
          \x20      sim --backups [--seeds N] [--from S] [--keep-going] [--verbose] [--canaries RUNS]\n\
          parts: {}\n\
          bugs: {}",
@@ -61,6 +61,7 @@ impl Arguments {
                 "--keep-going" => parsed.keeps_going = true,
                 "--long-delays" => parsed.settings.long_delays = true,
                 "--gray" => parsed.settings.gray = true,
+                "--damage" => parsed.settings.damage = true,
                 "--shrink" => parsed.shrinks = true,
                 "--verbose" => parsed.verbose = true,
                 _ => parsed.set_option(&name, &args.next()?)?,
@@ -116,6 +117,9 @@ pub fn replay_command(seed: u64, settings: &Settings) -> String {
     }
     if settings.long_delays {
         command += " --long-delays";
+    }
+    if settings.damage {
+        command += " --damage";
     }
     if settings.gray {
         command += " --gray";

@@ -188,6 +188,37 @@ fn invariants_hold_with_gray_failures() {
     }
 }
 
+fn with_damage() -> Settings {
+    Settings {
+        damage: true,
+        ..Settings::default()
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn damaged_members_repair_themselves() {
+    let totals = run_passing_seeds(10_000..10_100, &with_damage());
+    for path in [
+        "a quarantined leader transferred leadership",
+        "a damaged database was replaced",
+        "a copy that was damaged in transit was refused",
+        "a member that had lost its data joined under a new ID",
+        "a scrub found no damage",
+    ] {
+        assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn bugs_in_repair_are_caught() {
+    use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};
+    for bug in [ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum] {
+        catch_with(bug, 500, with_damage());
+    }
+}
+
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
 #[test]
 #[ignore = "long"]
@@ -354,13 +385,13 @@ fn empty_store_raises_no_false_corrupt_alarm() {
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(219, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(362, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
 #[test]
 fn unrevoked_expired_lease_is_not_reported_as_not_found() {
-    holds_on_path(886, &Settings::default(), "a renewal of an expired lease timed out");
+    holds_on_path(1888, &Settings::default(), "a renewal of an expired lease timed out");
 }
 
 #[test]
@@ -394,7 +425,8 @@ fn data_dir_survives_power_cut_after_killed_first_start() {
     for at in 1..=intact.calls() {
         let disk = SimDisk::new();
         disk.fault_at(at, Fault::Kill);
-        assert!(open(&disk).is_err(), "call {at}");
+        let failure = open(&disk).map(|opened| opened.backend.take_checksum_failure());
+        assert!(!matches!(failure, Ok(None)), "call {at}");
         let disk = disk.kill();
         open(&disk).unwrap_or_else(|error| panic!("call {at}: {error}"));
         let disk = disk.crash_losing_all();

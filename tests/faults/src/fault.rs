@@ -7,6 +7,7 @@ use sim::cluster::SimRng;
 use testkit::member::Signal;
 
 use crate::cluster::Cluster;
+use crate::damage;
 use crate::options::{BinaryKind, Options};
 use testkit::network::{CLIENTS, Link};
 
@@ -45,9 +46,11 @@ pub enum Fault {
     SlowDisk,
     /// Fills a member's disk completely.
     DiskFull,
+    /// Damages a file of a running or killed member, which must repair itself.
+    Damage,
 }
 
-const NAMES: [(Fault, &str); 20] = [
+const NAMES: [(Fault, &str); 21] = [
     (Fault::KillLeader, "kill-leader"),
     (Fault::KillFollower, "kill-follower"),
     (Fault::KillAny, "kill-any"),
@@ -68,6 +71,7 @@ const NAMES: [(Fault, &str); 20] = [
     (Fault::Clock, "clock"),
     (Fault::SlowDisk, "slow-disk"),
     (Fault::DiskFull, "disk-full"),
+    (Fault::Damage, "damage"),
 ];
 
 /// The largest packet that passes a link that loses large ones.
@@ -83,8 +87,8 @@ pub struct InjectedFault {
 }
 
 impl Fault {
-    pub const ALL: [Fault; 20] = {
-        let mut all = [Fault::KillLeader; 20];
+    pub const ALL: [Fault; 21] = {
+        let mut all = [Fault::KillLeader; 21];
         let mut index = 0;
         while index < all.len() {
             all[index] = NAMES[index].0;
@@ -115,6 +119,9 @@ impl Fault {
         let has_ours = options.members.contains(&BinaryKind::Ours);
         match self {
             Fault::CutTwo if options.members.len() < 5 => Some("needs five members"),
+            Fault::Damage if options.members.len() < 3 || options.members.contains(&BinaryKind::Go) => {
+                Some("needs three or more members, all `ours`")
+            }
             Fault::SlowDisk if !options.has_failpoints => {
                 Some("needs --failpoints, and a binary built with failpoints")
             }
@@ -135,6 +142,7 @@ impl Fault {
                 Duration::ZERO
             }
             Fault::CutLink | Fault::LargeToFollower | Fault::LargeFromLeader | Fault::LargeToLeader => 8 * election,
+            Fault::Damage => Duration::ZERO,
             Fault::SlowNet | Fault::DiskFull => 8 * election,
             _ => 3 * election,
         }
@@ -178,7 +186,7 @@ impl Fault {
         }
     }
 
-    pub fn inject(
+    pub async fn inject(
         self,
         cluster: &mut Cluster,
         leader: usize,
@@ -230,6 +238,18 @@ impl Fault {
             Fault::Clock => cluster.members[first].set_clock(if rng.below(2) == 0 { 3600 } else { -3600 })?,
             Fault::SlowDisk => cluster.members[first].set_failpoint(SLOW_DISK_FAILPOINT, Some("sleep(200)"))?,
             Fault::DiskFull => cluster.members[first].fill_disk()?,
+            Fault::Damage => {
+                let (member, is_killed) = (&mut cluster.members[first], rng.below(2) == 0);
+                if is_killed {
+                    member.signal(Signal::KILL)?;
+                    member.wait_for_exit(Duration::from_secs(30)).await?;
+                }
+                println!(
+                    "{}; killed: {is_killed}, leader: {}",
+                    damage::inflict(member, rng)?,
+                    first == leader
+                );
+            }
         }
         Ok(InjectedFault { fault: self, members })
     }
@@ -255,6 +275,7 @@ impl InjectedFault {
             | Fault::LargeFromLeader
             | Fault::LargeToLeader
             | Fault::SlowNet => cluster.network.heal(),
+            Fault::Damage => damage::await_repair(member).await?,
             Fault::Clock => member.set_clock(0)?,
             Fault::SlowDisk => member.set_failpoint(SLOW_DISK_FAILPOINT, None)?,
             Fault::DiskFull => {

@@ -10,6 +10,7 @@
 //! - Subcommands for other harnesses: `writer`, `dns` and `lab`.
 
 mod cluster;
+mod damage;
 mod dns;
 mod endpoints;
 mod fault;

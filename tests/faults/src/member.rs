@@ -41,6 +41,8 @@ pub struct ClusterSpec<'a> {
     pub dir: &'a Path,
     /// If set, each member gets a tmpfs of this size.
     pub disk_bytes: Option<u64>,
+    /// Our members get [`crate::damage::flags`].
+    pub heals: bool,
 }
 
 impl ClusterSpec<'_> {
@@ -96,7 +98,10 @@ impl ClusterSpec<'_> {
         let mut spec = MemberSpec::on_ports(&dir, 2379, 2380);
         spec.host = Some(number);
         spec.binary = Some(self.options.binary(kind)?.clone());
-        spec.arguments = Some(self.flags(number, &spec.data));
+        let healing = crate::damage::flags(number)
+            .into_iter()
+            .filter(|_| self.heals && kind == BinaryKind::Ours);
+        spec.arguments = Some(self.flags(number, &spec.data).into_iter().chain(healing).collect());
         // The log is outside the member's directory, whose disk may be full.
         spec.log = dir.with_extension("log");
         if self.options.is_production {
@@ -147,6 +152,10 @@ impl Member {
         let status = self.process.as_mut()?.exit_status()?;
         self.process = None;
         Some(status)
+    }
+
+    pub fn data(&self) -> &Path {
+        &self.spec.data
     }
 
     pub fn is_running(&self) -> bool {

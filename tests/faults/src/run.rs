@@ -37,6 +37,7 @@ pub async fn run(fault: Fault, options: &Options, network: &Network, dir: &Path)
         tls: tls.as_ref(),
         dir,
         disk_bytes: fault.disk_bytes(),
+        heals: fault == Fault::Damage,
     };
     network.heal();
     let mut cluster = Cluster::start(&spec, network.clone())?;
@@ -58,6 +59,17 @@ pub async fn run(fault: Fault, options: &Options, network: &Network, dir: &Path)
     let result = run_rounds(fault, options, &mut cluster, &load, &mut report).await;
     load.stop().await;
     let calls = kv_clients.stop().await?;
+    if fault == Fault::Damage {
+        // The repair begins some time after the fault, so the gap at the fault says little.
+        let writes = recorder
+            .operations()
+            .into_iter()
+            .filter(|operation| operation.acknowledged().is_some());
+        let mut times: Vec<u64> = writes.filter_map(|operation| Some(operation.done?.at)).collect();
+        times.sort_unstable();
+        let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+        println!("longest time without an acknowledged write: {:?}", Duration::from_nanos(longest));
+    }
     if let Err(error) = result {
         report.violations.push(format!("{error:#}"));
         return Ok(report);
@@ -127,7 +139,7 @@ async fn run_rounds(
         .await?;
         recorder.mark_fault();
         let injected_at = Instant::now();
-        let active_fault = fault.inject(cluster, leader, options, &mut rng)?;
+        let active_fault = fault.inject(cluster, leader, options, &mut rng).await?;
         // A cluster of one or two has no quorum while a member is down.
         if options.members.len() > 2 {
             wait("a write during the fault", RECOVERY_TIMEOUT, || recorder.gap().is_some()).await?;

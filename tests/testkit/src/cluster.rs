@@ -164,6 +164,13 @@ impl Cluster {
         self.members[index].take().expect("the member is running").kill();
     }
 
+    /// Waits until a member has had both kinds of stream to and from each peer. Only then can it notice that one exits.
+    pub async fn wait_for_streams(&self, index: usize) {
+        let member = self.members[index].as_ref().expect("a running member");
+        let established = "established TCP streaming connection with remote peer";
+        crate::wait::wait_for_log(member, established, 4 * (self.members.len() - 1)).await;
+    }
+
     /// Sends SIGSTOP, which leaves the member's connections open.
     pub fn freeze(&self, index: usize) {
         self.members[index].as_ref().expect("the member is running").signal(Signal::STOP);

@@ -63,6 +63,19 @@ pub(super) const OWN: &[Flag] = &[
         "After compactions, defragment the database online to reclaim free space.",
     ),
     flag(
+        "auto-join",
+        Bool(|c| &mut c.auto_join),
+        "false",
+        "Without usable data, ask the members of --initial-cluster whether to form a cluster, join one, or replace this \
+         member's former self. Set it on every member. It needs peer client certificates.",
+    ),
+    flag(
+        "auto-join-insecure",
+        Bool(|c| &mut c.auto_join_insecure),
+        "false",
+        "Allow --auto-join without peer client certificates. Anyone who reaches the peer port can then join.",
+    ),
+    flag(
         "backup-interval",
         Period(|c| &mut c.backup_interval),
         "6h0m0s",
@@ -94,6 +107,12 @@ pub(super) const OWN: &[Flag] = &[
         "50",
         "From 0 to 100. Leadership moves to a fit voter with a higher priority. 0 makes an arbiter, which leads only if \
          no other member can.",
+    ),
+    flag(
+        "scrub-interval",
+        Duration(|c| &mut c.scrub_interval),
+        "1h0m0s",
+        "Pause between background verifications of the database and the WAL. 0 disables them; reads are always verified.",
     ),
     flag(
         "standby",

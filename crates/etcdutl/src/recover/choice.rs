@@ -21,7 +21,7 @@ pub struct Choice<'f> {
     pub state: State,
     /// The voters whose directories are intact.
     pub intact: Vec<MemberId>,
-    /// The voters whose WALs are missing, or not usable to their ends.
+    /// The voters whose WALs are missing, were created again, or not usable to their ends.
     pub lost: Vec<Member>,
 }
 
@@ -71,7 +71,7 @@ impl<'f> Choice<'f> {
         let voters_where = |predicate: fn(&Survivor, EntryId) -> bool| {
             let mut ids: Vec<MemberId> = found
                 .iter()
-                .filter(|found| predicate(found, last_entry))
+                .filter(|found| predicate(found, last_entry) && !found.was_emptied(&state))
                 .filter_map(|found| found.member())
                 .collect();
             ids.retain(voter);

@@ -326,6 +326,9 @@ fn report(found: &[Survivor], ours: &[&Survivor], state: &State) -> String {
             },
         };
         let log = match &found.log {
+            Ok(_) if found.was_emptied(state) => {
+                "not the original: the member restarted on an empty or restored disk".into()
+            }
             Ok(log) => format!("intact, up to Raft index {} (term {})", log.last.index, log.last.term),
             Err(problem) => format!("not usable: {problem}"),
         };

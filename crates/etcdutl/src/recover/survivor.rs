@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use api::pb::etcdserverpb::Metadata;
+use api::pb::membershippb::ClusterMemberAttrSetRequest;
 use api::pb::raftpb::Entry;
 use api::pb::walpb;
 use api::{ClusterId, MemberId};
@@ -13,6 +14,7 @@ use bolt::{PageError, ReadTx};
 use member::bootstrap::apply_conf_changes;
 use member::cluster::{self, State};
 use member::limits::MAX_LEARNERS;
+use member::request::{self, Request};
 use prost::Message;
 use world::DynDisk;
 
@@ -44,6 +46,8 @@ pub struct WalSummary {
     pub modified_millis: Option<u64>,
     /// Its membership change entries.
     pub conf_changes: Vec<Entry>,
+    /// Its entries that publish a member's name and client URLs.
+    pub published: Vec<ClusterMemberAttrSetRequest>,
     pub committed: u64,
     /// The term and checksum of each entry.
     pub digests: Vec<(u64, u32)>,
@@ -98,6 +102,14 @@ impl Survivor {
             (Ok(log), Ok(database)) => log.start_index <= database.last.index && database.last.index <= log.last.index,
             _ => false,
         }
+    }
+
+    /// Whether its member has run according to `state`, but its WAL has only the entries of a bootstrap or a restore.
+    /// Such a directory was created again after a loss, so it says nothing about the writes that the member acknowledged.
+    pub fn was_emptied(&self, state: &State) -> bool {
+        let member = self.member().and_then(|id| state.members.get(&id.0));
+        member.is_some_and(|member| !member.client_urls.is_empty())
+            && self.log.as_ref().is_ok_and(|log| log.last.term <= 1)
     }
 
     pub fn member(&self) -> Option<MemberId> {
@@ -210,6 +222,13 @@ fn inspect_wal(disk: &DynDisk, wal_dir: &Path, consistent_index: Option<u64>) ->
     };
     let digests = entries.iter().map(digest).collect();
     let last = entries.last().map_or(start, EntryId::of);
+    let published = entries.iter().filter(|entry| entry.r#type.unwrap_or(0) == 0).filter_map(|entry| {
+        match request::decode(entry.data.clone()?).ok()?.request {
+            Request::ClusterMemberAttrSet(request) => Some(request),
+            _ => None,
+        }
+    });
+    let published = published.collect();
     entries.retain(|entry| entry.r#type.unwrap_or(0) != 0);
     let files = wal::segments(disk, wal_dir).unwrap_or_default();
     let times = files.iter().filter_map(|name| {
@@ -221,17 +240,25 @@ fn inspect_wal(disk: &DynDisk, wal_dir: &Path, consistent_index: Option<u64>) ->
         last,
         modified_millis: times.max(),
         conf_changes: entries,
+        published,
         committed: committed.max(consistent_index.unwrap_or(0)),
         digests,
     })
 }
 
-/// The database's membership, with the later membership changes of the WAL applied.
+/// The database's membership, with the WAL's later membership changes and client URLs.
 pub fn members(database: &DatabaseSummary, log: Option<&WalSummary>) -> State {
     let mut state = database.members.clone();
     if let Some(log) = log {
         // An unreadable change also fails the member's startup, which reports it.
         let _ = apply_conf_changes(&mut state, &log.conf_changes, database.last.index, MAX_LEARNERS);
+        for request in &log.published {
+            if let Some((member, attributes)) =
+                state.members.get_mut(&request.member_id).zip(request.member_attributes.as_ref())
+            {
+                member.client_urls.clone_from(&attributes.client_urls);
+            }
+        }
     }
     state
 }

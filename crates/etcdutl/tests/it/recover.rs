@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use api::pb::etcdserverpb::{PutRequest, RequestHeader};
 use api::pb::raftpb::{Entry, EntryType, HardState};
-use api::pb::walpb;
+use api::pb::{membershippb, walpb};
 use backend::{Backend, Batch, Bucket, Options, schema};
 use bytes::Bytes;
 use etcdutl::recover::{self, Recover, recover, recover_with};
@@ -114,6 +114,18 @@ impl Cluster {
         self.members(member).iter().find(|found| found.peer_urls.contains(&url)).unwrap().id
     }
 
+    /// Changes the record of `member` in the database of `owner`.
+    fn change_member(&self, owner: u64, member: u64, change: fn(&mut Member)) {
+        let id = self.id_of(member);
+        let mut member = self.members(owner).into_iter().find(|member| member.id == id).unwrap();
+        change(&mut member);
+        let (backend, mut committer) = Backend::open(&disk(), &self.database(owner), Options::default()).unwrap();
+        let mut batch = Batch::new();
+        batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json());
+        backend.append(batch);
+        committer.commit().unwrap();
+    }
+
     fn wal_segment(&self, member: u64) -> PathBuf {
         let entries = fs::read_dir(self.dir(member).join("member/wal")).unwrap();
         let names = entries.map(|found| found.unwrap().path());
@@ -220,6 +232,29 @@ fn intact_quorum_is_refused() {
 }
 
 #[test]
+fn a_member_that_has_run_is_no_witness_with_a_new_wal() {
+    for is_applied in [true, false] {
+        let cluster = Cluster::new(3, "a");
+        cluster.put(0, 2);
+        if is_applied {
+            cluster.change_member(0, 2, |member| member.client_urls = vec!["http://127.0.0.1:1".into()]);
+        } else {
+            let request = membershippb::ClusterMemberAttrSetRequest {
+                member_id: cluster.id_of(2),
+                member_attributes: Some(membershippb::Attributes {
+                    name: "m2".into(),
+                    client_urls: vec!["http://127.0.0.1:1".into()],
+                }),
+            };
+            let entry = wrap(&RequestHeader::default(), Body::ClusterMemberAttrSet, &request.encode_to_vec());
+            cluster.append(0, &[(EntryType::EntryNormal, entry)]);
+        }
+        let expected = ["restarted on an empty or restored disk", "that reached only m1, m2."];
+        assert_contains(&cluster.recover(&[0, 2]).unwrap(), &expected);
+    }
+}
+
+#[test]
 fn most_up_to_date_survivor_is_used() {
     let cluster = Cluster::new(5, "a");
     cluster.put(0, 3);
@@ -322,17 +357,7 @@ fn duplicate_directory_counts_as_one_member() {
 fn recovers_from_a_learner() {
     let cluster = Cluster::new(3, "a");
     cluster.put(2, 2);
-    let id = cluster.id_of(2);
-    let learner = Member {
-        is_learner: true,
-        ..cluster.members(2).into_iter().find(|member| member.id == id).unwrap()
-    };
-    let (backend, mut committer) = Backend::open(&disk(), &cluster.database(2), Options::default()).unwrap();
-    let mut batch = Batch::new();
-    batch.put(Bucket::Members, schema::member_key(learner.id()), learner.to_json());
-    backend.append(batch);
-    committer.commit().unwrap();
-    drop((backend, committer));
+    cluster.change_member(2, 2, |member| member.is_learner = true);
     assert_contains(
         &cluster.recover(&[2]).unwrap(),
         &["a learner", "that reached only m0, m1.", "new one-member cluster: m2"],

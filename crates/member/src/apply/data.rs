@@ -7,7 +7,7 @@ use api::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse,
     ResponseHeader, TxnRequest, TxnResponse,
 };
-use api::{LeaseId, Status};
+use api::{Code, LeaseId, Status};
 
 use super::{Applier, ApplyError, ApplyOutcome, Execution, Response};
 use crate::cluster::Version;
@@ -27,9 +27,17 @@ pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 impl Applier {
+    fn if_complete<T>(&mut self, response: T) -> Result<T, Status> {
+        let Some(error) = self.parts.writer.take_unreadable() else {
+            return Ok(response);
+        };
+        let text = format!("etcdserver: the write was applied, but its response cannot be read: {error}");
+        Err(Status::new(Code::Unavailable, text))
+    }
+
     pub(super) fn put(&mut self, entry: &Committed, request: &PutRequest) -> Executed<PutResponse> {
         match self.parts.writer.put(request, &mut self.parts.leases) {
-            Ok(response) => Ok(Ok(response)),
+            Ok(response) => Ok(self.if_complete(response)),
             Err(error) => Applier::store_error(entry, error).map(Err),
         }
     }
@@ -40,14 +48,14 @@ impl Applier {
         request: &DeleteRangeRequest,
     ) -> Executed<DeleteRangeResponse> {
         match self.parts.writer.delete_range(request, &mut self.parts.leases) {
-            Ok(response) => Ok(Ok(response)),
+            Ok(response) => Ok(self.if_complete(response)),
             Err(error) => Applier::store_error(entry, error).map(Err),
         }
     }
 
     pub(super) fn txn(&mut self, entry: &Committed, request: &TxnRequest) -> Executed<TxnResponse> {
         match self.parts.writer.txn(request, &mut self.parts.leases) {
-            Ok(response) => Ok(Ok(response)),
+            Ok(response) => Ok(self.if_complete(response)),
             Err(error) => Applier::store_error(entry, error).map(Err),
         }
     }

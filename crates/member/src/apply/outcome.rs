@@ -104,7 +104,7 @@ pub enum ApplyEvent {
     Lowered(AlarmMember),
 }
 
-/// A failure at apply. It is always fatal to the process.
+/// A failure at apply. The applier must not be used afterward.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error("entry {index}: {problem}")]
@@ -113,4 +113,11 @@ pub enum ApplyError {
     Store { index: u64, error: mvcc::MvccError },
     #[error("snapshot of index {index}: {error}")]
     Snapshot { index: u64, error: crate::snapshot::ReceiveError },
+}
+
+impl ApplyError {
+    /// Whether an entry depends on damaged data. The member can still vote; after any other error, it must exit.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, ApplyError::Store { error, .. } if error.is_damage())
+    }
 }

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ExistingCluster;
+use world::DynDisk;
+
+use super::{ExistingCluster, OpenError};
+use crate::repair::Files;
 
 /// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ pub struct Config {
     /// no WAL ([`super::has_log`]): a joining member finds its ID there, and a member of a new cluster must not have
     /// started there before.
     pub existing: Option<ExistingCluster>,
+    /// `--auto-join`.
+    pub auto_join: bool,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
     /// With `--force-new-cluster`: the other members are known to be gone, or the flag was given twice. Otherwise
@@ -92,6 +97,7 @@ impl Config {
             initial_cluster_token: "etcd-cluster".into(),
             join_existing: false,
             existing: None,
+            auto_join: false,
             force_new_cluster: false,
             others_given_up: false,
             tick: Duration::from_millis(100),
@@ -134,6 +140,34 @@ impl Config {
 
     pub fn db_path(&self) -> PathBuf {
         self.snap_dir().join("db")
+    }
+
+    pub fn repair_files(&self, disk: &DynDisk) -> Files {
+        Files::new(disk, &self.member_dir(), &self.wal_dir())
+    }
+
+    /// Wraps the failure of an operation in the `member` directory.
+    pub fn disk_error(&self) -> impl Fn(std::io::Error) -> OpenError + Copy {
+        |error| OpenError::Disk {
+            path: self.member_dir(),
+            error,
+        }
+    }
+
+    /// Makes this member start as the unstarted one that `existing` lists at its peer URLs.
+    pub fn join(&mut self, existing: ExistingCluster) {
+        let mut initial_cluster = Vec::new();
+        for member in &existing.members {
+            let is_local = member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
+            // Names only group the URLs, and unstarted members have none.
+            let name = if is_local {
+                self.name.clone()
+            } else {
+                format!("{}-{}", self.name, member.id())
+            };
+            initial_cluster.extend(member.peer_urls.iter().map(|url| (name.clone(), url.clone())));
+        }
+        (self.initial_cluster, self.join_existing, self.existing) = (initial_cluster, true, Some(existing));
     }
 
     /// 5 s plus two election timeouts.

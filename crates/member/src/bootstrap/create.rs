@@ -9,10 +9,12 @@ use prost::Message;
 use wal::{Opened, Wal, WalBatch};
 use world::{DynDisk, OpenMode};
 
+use super::damage::NEXT_STEP;
 use super::database::{Database, exists};
-use super::initial::{check_not_bootstrapped, find_local_member, initial_members};
-use super::{Config, OpenError, refuse};
+use super::initial::{check_not_bootstrapped, check_still_member, find_local_member, initial_members};
+use super::{Config, OpenError, Unconfirmed, lost, refuse};
 use crate::cluster::{Member, MemberChange, id};
+use crate::repair::Evidence;
 
 /// Creates a new member's empty WAL, and returns the members that it must contact before its Raft log names any.
 ///
@@ -22,26 +24,32 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> R
     check_wal_dir(disk, config)?;
     let applied = database.backend.consistent_index().0;
     if applied > 0 {
-        return refuse(format!(
-            "{} has applied Raft entries up to index {applied}, but there is no WAL in {}: writes acknowledged after the \
-             database's last commit would be lost. Put the WAL back, or point --wal-dir to it; or restore a snapshot \
-             into a new data directory (etcdutl snapshot restore --skip-hash-check also accepts a copy of this \
-             database)",
-            config.db_path().display(),
-            config.wal_dir().display(),
-        ));
+        return lost(
+            Evidence::Wal,
+            format!(
+                "{} has applied Raft entries up to index {applied}, but there is no WAL in {}: writes acknowledged after the \
+             database's last commit would be lost. Put the WAL back, or point --wal-dir to it. If it is \
+             lost: {NEXT_STEP}",
+                config.db_path().display(),
+                config.wal_dir().display(),
+            ),
+        );
     }
-    let (own, cluster, members) = if config.join_existing {
-        join(config)?
-    } else {
-        new_cluster(config)?
-    };
+    let (own, cluster, members) = if joins(config) { join(config)? } else { new_cluster(config)? };
+    if !joins(config) && members.len() > 1 {
+        Unconfirmed::new(disk, config).create().map_err(config.disk_error())?;
+    }
     let metadata = Metadata {
         node_id: Some(own.0),
         cluster_id: Some(cluster.0),
     };
     Wal::create_with(disk, &config.wal_dir(), &metadata.encode_to_vec(), config.wal_options)?.close()?;
     Ok(members)
+}
+
+/// Deployers often restart a replaced member with its original flags, which say that the cluster is new.
+fn joins(config: &Config) -> bool {
+    config.join_existing || config.existing.as_ref().is_some_and(|existing| existing.awaits(&config.peer_urls))
 }
 
 /// Rejects a WAL directory that holds a member's data, and a second WAL for a member that already has one.
@@ -80,6 +88,7 @@ fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), Op
     let own = own_id(config, &members);
     if let Some(existing) = &config.existing {
         check_not_bootstrapped(existing, own)?;
+        check_still_member(existing, own, cluster_id(&members))?;
     }
     Ok((own, cluster_id(&members), members))
 }
@@ -93,6 +102,15 @@ fn join(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError
     };
     let own = find_local_member(config, existing)?;
     Ok((own.id(), existing.cluster_id, existing.members.clone()))
+}
+
+/// The IDs that the flags give this member and its cluster, if that is new.
+///
+/// # Errors
+/// `--initial-cluster` is invalid.
+pub fn derive_ids(config: &Config) -> Result<(MemberId, ClusterId), OpenError> {
+    let members = initial_members(config)?;
+    Ok((own_id(config, &members), cluster_id(&members)))
 }
 
 pub(super) fn own_id(config: &Config, members: &[Member]) -> MemberId {
@@ -115,10 +133,14 @@ pub(super) fn finish(
     database: &Database,
 ) -> Result<(), OpenError> {
     let is_new = log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 && log.start_found;
-    if !is_new || database.backend.consistent_index().0 > 0 || config.join_existing {
+    if !is_new || database.backend.consistent_index().0 > 0 || joins(config) {
         return Ok(());
     }
     let members = initial_members(config)?;
+    // It joined with the cluster's original flags, and stopped before it received an entry.
+    if (config.auto_join || cluster_id(&members) == cluster) && members.iter().all(|initial| initial.id() != member) {
+        return Ok(());
+    }
     if own_id(config, &members) != member || cluster_id(&members) != cluster {
         return refuse(format!(
             "the WAL in {} is empty and was created for member {member} of cluster {cluster}, which does not match \

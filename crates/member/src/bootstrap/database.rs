@@ -3,17 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use backend::{Backend, Batch, Bucket, Committer, Options, schema};
+use backend::{Backend, Batch, Bucket, Checksums, Committer, Options, schema};
 use mvcc::{LeaseSink, Store, StoreOptions, Writer};
 use world::recovery::{RecoveryPath, mark};
 use world::{DynDisk, OpenMode};
 
-use super::{Config, Note, OpenError, refuse, wal_scan};
+use super::damage::NEXT_STEP;
+use super::{Config, Note, OpenError, lost, wal_scan};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
 use crate::database::{self, DatabaseFile};
 use crate::lessor::LeaseWriter;
+use crate::repair::Evidence;
 
 /// Address space that etcd reserves for the map when no quota is set, in bytes.
 const INITIAL_MAP_BYTES: usize = 10 << 30;
@@ -59,7 +61,7 @@ pub(super) fn open(
         Some(opened) => opened,
         // Fail without creating an empty database, so that the directory stays unchanged.
         None if snapshot_index > 0 && !exists(disk, &received)? => {
-            return refuse(missing_for_snapshot(&path, &received, snapshot_index));
+            return lost(Evidence::Database, missing_for_snapshot(&path, &received, snapshot_index));
         }
         None => {
             if had_wal {
@@ -72,11 +74,14 @@ pub(super) fn open(
     if opened.0.consistent_index().0 < snapshot_index {
         let held = opened.0.consistent_index().0;
         if !exists(disk, &received)? {
-            return refuse(format!(
-                "{} ends at raft index {held}, {}",
-                path.display(),
-                missing_for_snapshot(&path, &received, snapshot_index)
-            ));
+            return lost(
+                Evidence::Database,
+                format!(
+                    "{} ends at raft index {held}, {}",
+                    path.display(),
+                    missing_for_snapshot(&path, &received, snapshot_index)
+                ),
+            );
         }
         drop(opened);
         let disk_error = |error| OpenError::Disk {
@@ -89,11 +94,14 @@ pub(super) fn open(
         opened = open_file(&file)?;
         let held = opened.0.consistent_index().0;
         if held < snapshot_index {
-            return refuse(format!(
-                "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
-                 {snapshot_index}: restore this member from a snapshot, or remove it from the cluster and add it again",
-                path.display()
-            ));
+            return lost(
+                Evidence::Database,
+                format!(
+                    "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
+                 {snapshot_index}. Next step: {NEXT_STEP}",
+                    path.display()
+                ),
+            );
         }
     }
     let (backend, committer) = opened;
@@ -106,8 +114,7 @@ fn missing_for_snapshot(db: &Path, received: &Path, index: u64) -> String {
     format!(
         "failed to recover v3 backend from snapshot: failed to find database snapshot file (snap: snapshot file \
          doesn't exist): the WAL starts after the snapshot at index {index}, and neither {} nor {} holds that \
-         snapshot's data. Put one of them back, restore a snapshot into a new data directory, or remove this member \
-         from its cluster and add it again",
+         snapshot's data. Put one of them back. If both are lost: {NEXT_STEP}",
         db.display(),
         received.display()
     )
@@ -145,6 +152,10 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
         options: Options {
             initial_map,
             batch_limit: config.backend_batch_limit,
+            checksums: Some(Checksums {
+                path: config.member_dir().join("checksums"),
+                header: mvcc::kv::header_checksum,
+            }),
             ..Options::default()
         },
     }

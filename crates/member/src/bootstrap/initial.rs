@@ -19,6 +19,15 @@ pub struct ExistingCluster {
     pub members: Vec<Member>,
 }
 
+impl ExistingCluster {
+    /// Whether a member was added at these peer URLs, and has not started. Initial members have names from the beginning.
+    pub fn awaits(&self, peer_urls: &[String]) -> bool {
+        self.members
+            .iter()
+            .any(|member| !member.is_started() && difference(&member.peer_urls, peer_urls).is_none())
+    }
+}
+
 /// The format that etcd uses in its error messages.
 impl fmt::Display for ExistingCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,6 +102,24 @@ pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) 
             "member {own} has already been bootstrapped: the running cluster knows it, but its data directory is \
              missing. Put the directory back; or remove the member (etcdctl member remove {own}), add it again \
              (etcdctl member add), and start it with the printed settings"
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses to bootstrap an initial member that its cluster has removed. It could never start on that WAL.
+pub(super) fn check_still_member(
+    existing: &ExistingCluster,
+    own: MemberId,
+    cluster: ClusterId,
+) -> Result<(), OpenError> {
+    // Client URLs are published after the entries that add the initial members, so the list is not a partial one.
+    let is_complete = existing.members.iter().any(|member| !member.client_urls.is_empty());
+    if existing.cluster_id == cluster && is_complete && existing.members.iter().all(|member| member.id() != own) {
+        return refuse(format!(
+            "member {own} has been permanently removed from the cluster, and this data directory is empty. If a later \
+             member has run at its peer URL, put that member's directory back, or replace it (etcdctl member replace). \
+             Otherwise add it again (etcdctl member add). Then start it again"
         ));
     }
     Ok(())

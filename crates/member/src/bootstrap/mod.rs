@@ -6,10 +6,13 @@
 mod clean_stop;
 mod config;
 mod create;
+mod damage;
 mod database;
+mod first_contact;
 mod force;
 mod initial;
 pub mod offline;
+pub mod repair;
 mod replay;
 pub mod restore;
 mod v2;
@@ -35,6 +38,7 @@ use crate::duties::{Duties, DutiesConfig};
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
 use crate::quota::Quota;
+use crate::repair::Evidence;
 use crate::replicate::Start;
 use crate::stats::Progress;
 use database::Database;
@@ -43,6 +47,8 @@ use world::recovery::{RecoveryPath, mark};
 pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
+pub use create::derive_ids;
+pub use first_contact::{FirstContact, Unconfirmed};
 pub use initial::ExistingCluster;
 pub use replay::apply_conf_changes;
 
@@ -170,6 +176,9 @@ pub enum OpenError {
     /// A startup check failed. The text gives the reason and the next step.
     #[error("{0}")]
     Refused(String),
+    /// As `Refused`, because the WAL or the database has lost data.
+    #[error("{1}")]
+    Lost(Evidence, String),
 }
 
 impl From<UnsupportedDatabase> for OpenError {
@@ -185,6 +194,17 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
     Err(OpenError::Refused(text.into()))
 }
 
+fn lost<T>(evidence: Evidence, text: String) -> Result<T, OpenError> {
+    Err(OpenError::Lost(evidence, text))
+}
+
+fn ids_of(log: &wal::Opened) -> Result<(MemberId, ClusterId), OpenError> {
+    match Metadata::decode(log.metadata.clone()) {
+        Ok(metadata) => Ok((MemberId(metadata.node_id()), ClusterId(metadata.cluster_id()))),
+        Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}. Next step: {}", damage::NEXT_STEP)),
+    }
+}
+
 /// Opens or creates the member of `config`. `unix_ms` is the wall clock, which seeds the request IDs and the election
 /// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
@@ -193,6 +213,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, OpenError> {
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
     prepare_dirs(disk, config, &mut notes)?;
+    damage::check_wal_is_trusted(disk, config)?;
     let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let is_settled = had_wal && clean_stop.is_proven();
@@ -211,15 +232,16 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let snapshot = scan.snapshot.clone();
     let mut log = scan.open(disk, config)?;
     notes.extend(log.repaired.take().map(Note::LogRepaired));
-    let metadata =
-        Metadata::decode(log.metadata.clone()).map_err(|e| OpenError::Refused(format!("WAL metadata: {e}")))?;
-    let member_id = MemberId(metadata.node_id.unwrap_or(0));
-    let cluster_id = ClusterId(metadata.cluster_id.unwrap_or(0));
+    let (member_id, cluster_id) = ids_of(&log)?;
     if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         mark(RecoveryPath::FirstStartCutOff);
     }
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
     replay::check_complete(config, &log, &snapshot, &database)?;
+    if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
+        // It has joined, or has followed a leader, perhaps under etcd.
+        Unconfirmed::new(disk, config).remove().map_err(config.disk_error())?;
+    }
     v2::reconcile(disk, config, &log.entries, &snapshot, &mut database, &mut notes)?;
     if config.force_new_cluster && had_wal {
         force::new_cluster(config, &mut log, &database, (cluster_id, member_id), &mut notes)?;
@@ -349,6 +371,22 @@ fn assemble(
 /// The WAL directory cannot be read.
 pub fn has_log(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     Ok(wal::exists(disk, &config.wal_dir())?)
+}
+
+/// Whether this member has no WAL, no interrupted repair, and no database other than that of an interrupted first start.
+///
+/// # Errors
+/// A directory cannot be read.
+pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
+    if has_log(disk, config)? || database::exists(disk, &config.repair_files(disk).quarantine_path())? {
+        return Ok(false);
+    }
+    let is_unused = || {
+        database::file(disk, config)
+            .open()
+            .is_ok_and(|(backend, _)| backend.consistent_index().0 == 0)
+    };
+    Ok(!database::exists(disk, &config.db_path())? || is_unused())
 }
 
 fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {

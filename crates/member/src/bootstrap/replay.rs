@@ -7,9 +7,11 @@ use prost::Message;
 use wal::Opened;
 use world::recovery::{RecoveryPath, mark};
 
+use super::damage::NEXT_STEP;
 use super::database::Database;
-use super::{Config, OpenError, refuse};
+use super::{Config, OpenError, lost, refuse};
 use crate::cluster::{Member, MemberChange, State};
+use crate::repair::Evidence;
 use crate::request;
 
 /// Fails if the database's consistent index is beyond the last WAL entry.
@@ -23,16 +25,18 @@ pub(super) fn check_complete(
     let last = log.entries.last().map_or(start, |entry| entry.index.unwrap_or(0));
     let applied = database.backend.consistent_index().0;
     if applied > last {
-        return refuse(format!(
-            "{} has applied Raft entries up to index {applied}, but the WAL in {} ends at index {last}: {} acknowledged \
+        return lost(
+            Evidence::Wal,
+            format!(
+                "{} has applied Raft entries up to index {applied}, but the WAL in {} ends at index {last}: {} acknowledged \
              entries are lost from it (it was truncated or overwritten, or the directory mixes two different copies). \
-             Starting would reuse those indexes and silently drop new writes. Put the matching WAL back; or save this \
-             database ({}) and restore it into a new data directory with `etcdutl snapshot restore --skip-hash-check`",
-            config.db_path().display(),
-            config.wal_dir().display(),
-            applied - last,
-            config.db_path().display(),
-        ));
+             Starting would reuse those indexes and silently drop new writes. Put the matching WAL back. If it is \
+             lost: {NEXT_STEP}",
+                config.db_path().display(),
+                config.wal_dir().display(),
+                applied - last,
+            ),
+        );
     }
     Ok(())
 }

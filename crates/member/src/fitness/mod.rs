@@ -84,6 +84,7 @@ impl Delays {
 pub(crate) struct Observation {
     /// 0 if none is known.
     pub leader: u64,
+    pub term: u64,
     /// All members, including this one. Only a leader knows their progress.
     pub members: Vec<PeerStatus>,
     pub last_index: u64,
@@ -153,6 +154,7 @@ pub(crate) struct Fitness {
     /// Neither a disk nor the applier is stuck.
     can_lead: bool,
     is_retiring: bool,
+    is_quarantined: bool,
     paths_checked_at: Option<Duration>,
     database_stalled_at: Option<Duration>,
     /// When a write was last overdue: forwarded and not back, or appended as the leader and not committed.
@@ -186,6 +188,7 @@ impl Fitness {
             troubled_at: Duration::ZERO,
             can_lead: false,
             is_retiring: false,
+            is_quarantined: false,
             paths_checked_at: None,
             database_stalled_at: None,
             write_overdue_at: None,
@@ -242,6 +245,15 @@ impl Fitness {
         (self.is_retiring, self.report.can_lead) = (true, false);
     }
 
+    /// This member's data is damaged. That ends only with a restart.
+    pub fn quarantine(&mut self) {
+        (self.is_quarantined, self.report.is_quarantined, self.report.can_lead) = (true, true, false);
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.is_quarantined
+    }
+
     pub fn outlook(&self, seen: &Observation) -> Outlook {
         let reports = seen.voters().filter_map(|id| self.peers.fresh(id));
         if seen.voters().filter(|id| !self.peers.is_gone(*id)).count() < seen.quorum() {
@@ -259,6 +271,7 @@ impl Fitness {
         self.clock += self.tick;
         self.peers.tick(seen, self.clock);
         self.placement.tick(seen, self.id, self.clock, self.tick);
+        self.probes.follow(seen.leader);
         if seen.members.len() < 2 {
             self.probes = Probes::default();
         }
@@ -309,9 +322,11 @@ impl Fitness {
         // It takes both a lost write and a failed path check. Either alone has other explanations.
         if seen.leader != 0 {
             let is_unreached = self.peers.last(seen.leader).is_some() && !self.peers.reaches(seen.leader);
-            let began = self
-                .is_recent(self.write_overdue_at, 3)
-                .then(|| self.clock.saturating_sub(self.election));
+            // A forced transfer shows that writes have been lost for as long as a stall takes.
+            let began = [(self.placement.forced_at, 2), (self.write_overdue_at, 1)]
+                .into_iter()
+                .find(|(at, _)| self.is_recent(*at, 3))
+                .map(|(_, elections)| self.clock.saturating_sub(elections * self.election));
             self.loses_writes_since = self.loses_writes_since.or(began).filter(|_| is_unreached);
         }
         let write_wait = self.loses_writes_since.map_or(Duration::ZERO, |since| self.clock - since);
@@ -323,7 +338,7 @@ impl Fitness {
         let apply_wait = self.probes.apply_wait(self.clock);
         let has_entries = seen.commit > seen.applied;
         let is_stuck = seen.sync_wait.max(database_wait) >= self.election || has_entries && apply_wait >= self.election;
-        self.can_lead = self.probes.has_completed() && !is_stuck && !self.is_retiring;
+        self.can_lead = self.probes.has_completed() && !is_stuck && !self.is_retiring && !self.is_quarantined;
         // Causes come before their effects.
         let waits = [
             (Cause::WalStalled, seen.sync_wait),
@@ -361,6 +376,10 @@ impl Fitness {
     }
 
     fn judge(&mut self, seen: &Observation, wait: Wait) -> Verdict {
+        let may_be_intact = |id| id != self.id && self.peers.last(id).is_none_or(|report| !report.is_quarantined);
+        if self.is_quarantined && seen.voters().any(may_be_intact) {
+            return Verdict::Stalled(Cause::Damaged);
+        }
         let was_fit = self.verdict == Verdict::Fit;
         let is_alone_with_it = self.probes.has_completed() && self.others_may_serve(seen);
         if is_alone_with_it && wait.time >= if was_fit { self.patience() } else { self.election } {
@@ -424,6 +443,7 @@ impl Fitness {
             checked: self.peers.checked().collect(),
             reaches: self.peers.reached().collect(),
             transfers: self.placement.transfers(),
+            is_quarantined: self.is_quarantined,
         };
         self.report.clone()
     }

@@ -29,16 +29,18 @@ pub enum TransferCause {
     /// It has priority 0.
     Arbiter,
     StalledDisk,
+    Damaged,
 }
 
 impl TransferCause {
-    pub const ALL: [TransferCause; 6] = [
+    pub const ALL: [TransferCause; 7] = [
         TransferCause::CannotReplicate,
         TransferCause::Reach,
         TransferCause::Slow,
         TransferCause::Priority,
         TransferCause::Arbiter,
         TransferCause::StalledDisk,
+        TransferCause::Damaged,
     ];
 
     /// The name in logs and metrics.
@@ -50,6 +52,7 @@ impl TransferCause {
             TransferCause::Priority => "priority",
             TransferCause::Arbiter => "arbiter",
             TransferCause::StalledDisk => "stalled-disk",
+            TransferCause::Damaged => "damaged",
         }
     }
 }
@@ -68,21 +71,33 @@ pub(super) struct Placement {
     transfers: Transfers,
     /// `None` unless this member leads.
     tenure: Option<Tenure>,
-    transferred_at: Option<Duration>,
+    /// The transfer that was not yet due when this member stepped down for lack of a quorum.
+    overtaken: Option<Transfer>,
+    /// When this member last forced a transfer.
+    pub forced_at: Option<Duration>,
 }
 
 /// The state of one period of leadership.
 #[derive(Debug, Default)]
 struct Tenure {
+    term: u64,
     commit: u64,
     /// When the commit index last advanced, or was the end of the Raft log.
     commit_current_at: Duration,
     /// The commit index at the last two checkpoints, older first, and the time of the last.
     checkpoints: ([u64; 2], Duration),
-    /// The transfer that has been advisable at every tick since this time.
-    wanted: Option<(TransferCause, Duration)>,
+    wanted: Option<Wanted>,
     /// An arbiter's attempts to transfer leadership, and the earliest time of the next.
     attempts: (u32, Duration),
+}
+
+/// A transfer that has been advisable, for the same cause, at every tick.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    transfer: Transfer,
+    since: Duration,
+    /// The patience at that time. Afterward, the leader's own fault adds to all members' jitter.
+    patience: Duration,
 }
 
 impl Placement {
@@ -100,10 +115,12 @@ impl Placement {
         self.transfers.age_us = self.transfers.age_us.saturating_add(micros(tick));
         self.transfers.pin_left_us = self.transfers.pin_left_us.saturating_sub(micros(tick));
         if seen.leader != own_id {
-            self.tenure = None;
+            let ended = self.tenure.take().filter(|tenure| seen.leader == 0 && seen.term == tenure.term);
+            self.overtaken = ended.and_then(|tenure| Some(tenure.wanted?.transfer));
             return;
         }
         let tenure = self.tenure.get_or_insert_with(|| Tenure {
+            term: seen.term,
             commit_current_at: clock,
             checkpoints: ([seen.last_index; 2], clock),
             ..Tenure::default()
@@ -195,7 +212,15 @@ impl Fitness {
             Some(report) => (report.is_slow, report.priority, report.election()),
             None => (false, DEFAULT_PRIORITY, self.election),
         };
-        (priority == 0 || is_slow && self.settings.steps_aside, Reverse(priority), election)
+        let is_quarantined = self
+            .peers
+            .last(id)
+            .map_or(id == self.id && self.is_quarantined, |report| report.is_quarantined);
+        (
+            priority == 0 || is_quarantined || is_slow && self.settings.steps_aside,
+            Reverse(priority),
+            election,
+        )
     }
 
     /// Whether this member should campaign only after the other voters have failed.
@@ -204,11 +229,12 @@ impl Fitness {
         let is_preferred = |id: &u64| {
             let (_, Reverse(priority), other_election) = self.rank(*id);
             match self.settings.priority {
+                _ if self.is_quarantined => *id != self.id,
                 0 => priority > 0,
                 own => priority >= own && 2 * other_election <= election,
             }
         };
-        voters.iter().any(is_preferred) || self.is_recent(self.placement.transferred_at, ABSTAIN_ELECTIONS)
+        voters.iter().any(is_preferred) || self.is_recent(self.placement.forced_at, ABSTAIN_ELECTIONS)
     }
 
     fn candidates<'a>(&'a self, seen: &'a Observation) -> impl Iterator<Item = Candidate<'a>> {
@@ -261,7 +287,9 @@ impl Fitness {
         let (own, served) = (self.settings.priority, self.served(seen));
         let is_pinned = self.placement.transfers.pinned == self.id && self.placement.transfers.pin_left_us > 0;
         let reached_voters = seen.voters().filter(|id| *id == self.id || self.peers.reaches(*id)).count();
-        let is_stalled = self.placement.commit_wait(self.clock) >= self.election;
+        // A stream that replaces a blocked one lets a few entries commit, but the followers keep waiting.
+        let unknown = seen.voters().filter(|id| *id != self.id && self.peers.last(*id).is_none()).count();
+        let is_stalled = self.placement.commit_wait(self.clock) >= self.election || served.0 + unknown < seen.quorum();
         if self.settings.steps_aside && is_stalled && reached_voters < seen.quorum() {
             return best(TransferCause::CannotReplicate, &|_| true);
         }
@@ -312,37 +340,54 @@ impl Fitness {
 
     /// Decides whether to transfer leadership now.
     pub(super) fn place(&mut self, seen: &Observation) -> Option<Transfer> {
+        let overtaken = self.placement.overtaken.take();
+        // Otherwise the followers would wait for an election timeout.
+        let overtaken = overtaken.filter(|transfer| transfer.cause == TransferCause::CannotReplicate);
+        let transfer = match overtaken {
+            Some(transfer) => Transfer {
+                is_forced: true,
+                ..transfer
+            },
+            None => self.due_transfer(seen)?,
+        };
+        let interval = self.settings.delays.transfer_interval;
+        if transfer.cause != TransferCause::Arbiter && !self.placement.try_count(transfer.cause, interval) {
+            return None;
+        }
+        if transfer.is_forced {
+            self.placement.forced_at = Some(self.clock);
+        }
+        Some(transfer)
+    }
+
+    /// The transfer that has been advisable for long enough, before the rate limit.
+    fn due_transfer(&mut self, seen: &Observation) -> Option<Transfer> {
         self.placement.tenure.as_ref()?;
         let (advisable, clock, election) = (self.advisable(seen), self.clock, self.election);
-        let (patience, interval) = (self.patience(), self.settings.delays.transfer_interval);
-        let commit_wait = self.placement.commit_wait(clock);
+        let (patience, commit_wait) = (self.patience(), self.placement.commit_wait(clock));
         let tenure = self.placement.tenure.as_mut()?;
         let earlier = tenure.wanted.take();
         let transfer = advisable?;
-        let since = earlier
-            .filter(|(cause, _)| *cause == transfer.cause)
-            .map_or(clock, |(_, since)| since);
-        tenure.wanted = Some((transfer.cause, since));
+        let (since, patience) = earlier
+            .filter(|wanted| wanted.transfer.cause == transfer.cause)
+            .map_or((clock, patience), |wanted| (wanted.since, wanted.patience));
+        tenure.wanted = Some(Wanted { transfer, since, patience });
         let is_due = match transfer.cause {
             TransferCause::Arbiter if clock < tenure.attempts.1 => false,
             TransferCause::Arbiter => {
                 // Each failed attempt pauses writes for an election timeout.
                 let attempts = MAX_BACKOFF_DOUBLINGS.min(tenure.attempts.0 + 1);
                 tenure.attempts = (attempts, clock + election * (2 << attempts));
-                return Some(transfer);
+                true
             }
-            // By then the candidate's own report would show a fault that it shares.
-            TransferCause::CannotReplicate => commit_wait >= patience && clock >= since + election / 2,
+            // After half an election timeout, the candidate's own report would show a fault that it shares.
+            TransferCause::CannotReplicate => {
+                commit_wait.max(clock - since + election) >= patience && clock >= since + election / 2
+            }
             TransferCause::Reach => clock >= since + patience,
             _ => clock >= since + election,
         };
-        if !is_due || !self.placement.try_count(transfer.cause, interval) {
-            return None;
-        }
-        if transfer.is_forced {
-            self.placement.transferred_at = Some(clock);
-        }
-        Some(transfer)
+        is_due.then_some(transfer)
     }
 
     /// The best voter to take over from this leader, which is stopping. `None` if every voter is known to be unable.
@@ -350,7 +395,7 @@ impl Fitness {
         self.best_voter(seen, |member, report| report.can_lead || member.matched >= seen.commit)
     }
 
-    /// As [`Fitness::successor`], for a leader whose disk has stalled: not a member that is known to share the fault.
+    /// As [`Fitness::successor`], for a leader that is stalled or damaged: not a member that is known to be so too.
     pub fn relief(&self, seen: &Observation) -> Option<MemberId> {
         self.best_voter(seen, |_, report| report.can_lead)
     }

@@ -5,8 +5,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Bounds each list. A response that takes longer than this many rounds counts as none.
+/// Bounds each list of probes. A response that takes longer than this many rounds counts as none.
 const MAX_PROBES: usize = 32;
+/// About a minute of probes. Fewer would often include no retransmission, even if a tenth of all packets are lost.
+const MAX_LATENCIES: usize = 200;
+/// A faulty leader delays this many responses before it is found out.
+const OUTLIERS: usize = 3;
 
 #[derive(Debug)]
 struct Unconfirmed {
@@ -30,12 +34,14 @@ pub(super) struct Probes {
     unapplied: VecDeque<Unapplied>,
     applied: u64,
     applied_clock: Duration,
+    /// The last known leader, and how long its responses took.
+    leader: u64,
     latencies: VecDeque<Duration>,
     has_completed: bool,
 }
 
-fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
-    if list.len() == MAX_PROBES {
+fn push_bounded<T>(list: &mut VecDeque<T>, item: T, limit: usize) {
+    if list.len() == limit {
         list.pop_front();
     }
     list.push_back(item);
@@ -47,10 +53,17 @@ impl Probes {
         self.has_completed
     }
 
+    /// Latencies depend on the leader, which may also have been replaced for causing them.
+    pub fn follow(&mut self, leader: u64) {
+        if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
+            self.latencies.clear();
+        }
+    }
+
     pub fn sent(&mut self, id: u64, clock: Duration, now: Duration) {
         let is_first = self.unconfirmed_since.is_none();
         self.unconfirmed_since.get_or_insert(clock);
-        push_bounded(&mut self.unconfirmed, Unconfirmed { id, sent: now, is_first });
+        push_bounded(&mut self.unconfirmed, Unconfirmed { id, sent: now, is_first }, MAX_PROBES);
     }
 
     pub fn confirmed(&mut self, context: &[u8], index: u64, clock: Duration, now: Duration) {
@@ -61,7 +74,7 @@ impl Probes {
         self.unconfirmed.drain(..=position);
         self.unconfirmed_since = (!self.unconfirmed.is_empty()).then_some(clock);
         if is_first {
-            push_bounded(&mut self.latencies, now.saturating_sub(sent));
+            push_bounded(&mut self.latencies, now.saturating_sub(sent), MAX_LATENCIES);
         }
         // The oldest probes show the lag, so the newest one makes room.
         self.unapplied.truncate(MAX_PROBES - 1);
@@ -97,13 +110,29 @@ impl Probes {
         self.lag(clock).min(clock - self.applied_clock)
     }
 
-    /// By how much the slowest eighth of the recent responses exceeded the fastest.
+    /// By how much the recent responses exceeded the fastest, apart from a few outliers.
     pub fn jitter(&self) -> Duration {
         let mut sorted = Vec::from(self.latencies.clone());
         sorted.sort_unstable();
-        match sorted.first() {
-            Some(fastest) if sorted.len() > 2 => sorted[sorted.len() - (sorted.len() / 8).max(2)] - *fastest,
-            _ => Duration::ZERO,
+        sorted.iter().nth_back(OUTLIERS).map_or(Duration::ZERO, |slow| *slow - sorted[0])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jitter_outlasts_a_lucky_streak_but_not_its_leader() {
+        let (mut probes, retransmission) = (Probes::default(), Duration::from_millis(400));
+        probes.follow(1);
+        for id in 0..150_u64 {
+            probes.sent(id, Duration::ZERO, Duration::ZERO);
+            probes.confirmed(&id.to_be_bytes(), 0, Duration::ZERO, retransmission * u32::from(id < 4));
+        }
+        for (leader, jitter) in [(0, retransmission), (1, retransmission), (2, Duration::ZERO)] {
+            probes.follow(leader);
+            assert_eq!(probes.jitter(), jitter);
         }
     }
 }

@@ -50,6 +50,8 @@ pub struct Report {
     pub(super) reaches: Vec<u64>,
     #[prost(message, required, tag = "16")]
     pub(super) transfers: Transfers,
+    #[prost(bool, tag = "17")]
+    pub(super) is_quarantined: bool,
 }
 
 impl Report {

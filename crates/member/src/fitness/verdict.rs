@@ -12,10 +12,11 @@ pub enum Cause {
     SlowDisk,
     SlowCpu,
     Lagging,
+    Damaged,
 }
 
 impl Cause {
-    pub const ALL: [Cause; 9] = [
+    pub const ALL: [Cause; 10] = [
         Cause::NoQuorum,
         Cause::EntriesLost,
         Cause::WritesLost,
@@ -25,6 +26,7 @@ impl Cause {
         Cause::SlowDisk,
         Cause::SlowCpu,
         Cause::Lagging,
+        Cause::Damaged,
     ];
 
     /// The name in logs and metrics.
@@ -48,6 +50,7 @@ impl Cause {
             Cause::SlowDisk => ("slow-disk", "its WAL syncs are far slower than the other members'"),
             Cause::SlowCpu => ("slow-cpu", "it waits far longer for a CPU than the other members"),
             Cause::Lagging => ("lagging", "it applies entries far later than the other members"),
+            Cause::Damaged => ("damaged", "its data is damaged"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's comparison of all members' hashes.
+//! The comparison of all members' hashes.
 //!
 //! Invariants: members with equal data never mismatch, however far they lag or have compacted. The CORRUPT alarm stops
 //! all writes, so only a check that the operator has enabled raises it.
@@ -33,12 +33,14 @@ pub enum Kind {
     /// Compares the hashes that compactions compute anyway (`CompactHashCheck`). Unless `forced` by an explicit feature
     /// gate, it waits until all members hash identically.
     Compaction { forced: bool },
+    /// Any member's check whether it differs from a majority: by the hashes of compactions, or with `is_full` by all data.
+    Own { is_full: bool },
 }
 
 impl Kind {
     /// Whether a mismatch raises the CORRUPT alarm, in addition to being logged and counted.
     pub fn raises_alarm(self) -> bool {
-        self != Kind::Compaction { forced: false }
+        matches!(self, Kind::Full | Kind::Compaction { forced: true })
     }
 }
 
@@ -128,12 +130,17 @@ impl CorruptionCheck {
         let hashes_are_comparable = member.cluster.version().is_some_and(|version| version >= IDENTICAL_HASHES_FROM);
         match self.kind {
             Kind::Full if member.leads() => return Step::HashLocal,
-            Kind::Compaction { forced } if member.leads() && (forced || hashes_are_comparable) => {
-                let newest_first = member.store.compaction_hashes().into_iter();
-                self.hashes.extend(newest_first.filter(|hash| hash.revision > self.settled));
+            Kind::Compaction { forced } if member.leads() && (forced || hashes_are_comparable) => {}
+            // With fewer members, no majority can be against one.
+            Kind::Own { is_full } if hashes_are_comparable && member.cluster.members().len() >= 3 => {
+                if is_full {
+                    return Step::HashLocal;
+                }
             }
-            _ => {}
+            _ => return self.done(None),
         }
+        let newest_first = member.store.compaction_hashes().into_iter();
+        self.hashes.extend(newest_first.filter(|hash| hash.revision > self.settled));
         self.query_peers(member)
     }
 

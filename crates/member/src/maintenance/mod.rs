@@ -4,3 +4,4 @@ pub mod commits;
 pub mod compaction;
 pub mod corruption;
 pub mod defrag;
+pub mod scrub;

@@ -19,6 +19,8 @@ pub(super) struct Health {
     pub fitness: Fitness,
     /// One WAL batch at a time is timed: this one, since then.
     timed_sync: Option<(LogAck, Duration)>,
+    /// The tick from which a quarantined leader tries again to transfer leadership.
+    next_damage_transfer: u64,
 }
 
 impl Replicator {
@@ -27,7 +29,11 @@ impl Replicator {
         let (tick, election) = (self.intervals.tick, self.intervals.election);
         // Request IDs begin with the startup time.
         let fitness = Fitness::new(self.member, settings, tick, election, self.ids.next() & (u64::MAX >> 16));
-        self.health = Some(Health { fitness, timed_sync: None });
+        self.health = Some(Health {
+            fitness,
+            timed_sync: None,
+            next_damage_transfer: 0,
+        });
     }
 
     pub(super) fn fitness(&self) -> Option<&Fitness> {
@@ -55,6 +61,7 @@ impl Replicator {
         let forwarded_at = self.backlog.window.oldest_unlogged();
         Observation {
             leader: self.leader,
+            term: self.term(),
             members: members.collect(),
             last_index: self.node.last_index(),
             commit: self.commit,
@@ -157,6 +164,24 @@ impl Replicator {
             };
             self.start_transfer(transfer, effects);
         }
+    }
+
+    pub(super) fn transfer_if_quarantined(&mut self, effects: &mut Effects) {
+        let is_due = |health: &&Health| health.fitness.is_quarantined() && self.ticks >= health.next_damage_transfer;
+        let health = self.health.as_ref().filter(is_due).filter(|_| self.role == Role::Leader);
+        let Some(target) = health.and_then(|health| health.fitness.relief(&self.observe())) else {
+            return;
+        };
+        if let Some(health) = &mut self.health {
+            // Each failed attempt pauses writes for an election timeout.
+            health.next_damage_transfer = self.ticks + self.intervals.request;
+        }
+        let transfer = Transfer {
+            target,
+            cause: TransferCause::Damaged,
+            is_forced: false,
+        };
+        self.start_transfer(transfer, effects);
     }
 
     fn start_transfer(&mut self, transfer: Transfer, effects: &mut Effects) {

@@ -195,6 +195,10 @@ impl Replicator {
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
             Input::PinLeader(member) => self.announce(effects, |fitness| fitness.pin(member)),
             Input::Retire => self.announce(effects, Fitness::retire),
+            Input::Quarantine => {
+                self.announce(effects, Fitness::quarantine);
+                self.transfer_if_quarantined(effects);
+            }
             Input::Report(from, report) => self.with_fitness(|fitness| fitness.receive(from, *report)),
             Input::PathChecked(peer, reports) => self.with_fitness(|fitness| fitness.path_checked(peer, reports)),
             Input::Leave => self.leave(effects),
@@ -229,6 +233,8 @@ impl Replicator {
             }
         } else if self.role == Role::Leader && stalled && try_again {
             self.transfer_for_stalled_disk(effects);
+        } else {
+            self.transfer_if_quarantined(effects);
         }
         // Retry the proposals that could not be sent: the leader may be reachable again.
         self.propose_deferred(effects);

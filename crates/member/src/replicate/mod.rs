@@ -153,6 +153,8 @@ pub enum Input {
     PinLeader(MemberId),
     /// The process will shut down after it has transferred leadership and drained its clients.
     Retire,
+    /// This member's data is damaged: it must avoid leading and serving, but still votes.
+    Quarantine,
     /// A peer's [`Effect::Report`].
     Report(MemberId, Box<Report>),
     /// A path check to this peer has passed; true if the peer is one that sends reports.

@@ -22,6 +22,9 @@ pub use wal::snap::Saved;
 pub use receive::{Incoming, ReceiveError};
 pub use send::{Outgoing, SendError};
 
+/// Begins the `context` of a MsgSnap that carries the image's [`backend::Digest`]. Raft ignores that field.
+const DIGEST_PREFIX: &[u8] = b"quorate-digest-1";
+
 /// A disk snapshot that is due. The driver commits the database, calls [`DiskSnapshot::write_file`], and then reports
 /// `Input::SnapshotSaved(record())`.
 #[derive(Clone, Debug, PartialEq)]

@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 
 use api::pb::{raftpb, walpb};
 use api::{RaftIndex, Term};
-use backend::{Backend, BackendError};
+use backend::{Backend, BackendError, Digest};
 use wal::snap::{self, Saved};
 use wal::{SnapError, Wal, WalBatch, WalError};
 use world::{DynDisk, fail};
 
+use super::DIGEST_PREFIX;
 use crate::cluster::{self, LoadError};
 use crate::database::{self, DatabaseFile, UnsupportedDatabase};
 
@@ -58,11 +59,24 @@ impl From<UnsupportedDatabase> for ReceiveError {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Incoming {
     snapshot: raftpb::Snapshot,
+    digest: Option<Digest>,
 }
 
 impl Incoming {
     pub fn new(snapshot: raftpb::Snapshot) -> Incoming {
-        Incoming { snapshot }
+        Incoming { snapshot, digest: None }
+    }
+
+    /// The snapshot of a MsgSnap, with the digest that a Quorate member adds.
+    pub fn of(message: &raftpb::Message) -> Incoming {
+        let digest = message
+            .context()
+            .strip_prefix(DIGEST_PREFIX)
+            .and_then(|digest| digest.try_into().ok());
+        Incoming {
+            snapshot: message.snapshot.clone().unwrap_or_default(),
+            digest: digest.map(Digest),
+        }
     }
 
     /// The index of the last entry that it covers.
@@ -84,10 +98,18 @@ impl Incoming {
         let path = snap::find_database(&file.disk, &file.snap_dir, index)?;
         let options = backend::Options {
             read_only: true,
-            verify: true,
+            verify: self.digest.is_none(),
+            checksums: None,
             ..file.options.clone()
         };
         let (received, _) = Backend::open(&file.disk, &path, options)?;
+        if let Some(digest) = self.digest
+            && received.view().verify()? != digest
+        {
+            return Err(
+                BackendError::Damaged("the received copy differs from the one that was sent".to_owned()).into(),
+            );
+        }
         self.validate(&received, &path).map(|_| ())
     }
 

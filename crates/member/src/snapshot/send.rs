@@ -9,8 +9,9 @@ use std::io;
 use api::pb::raftpb;
 use api::{MemberId, RaftIndex};
 use backend::{Backend, BackendError, ReadView};
+use bytes::Bytes;
 
-use super::DiskSnapshot;
+use super::{DIGEST_PREFIX, DiskSnapshot};
 use crate::cluster::{self, LoadError};
 
 /// Why a snapshot cannot be built.
@@ -62,6 +63,22 @@ impl Outgoing {
     pub fn is_for(&self, member: MemberId) -> bool {
         let conf_state = self.snapshot.metadata.as_ref().and_then(|metadata| metadata.conf_state.as_ref());
         conf_state.is_some_and(|state| state.voters.contains(&member.0) || state.learners.contains(&member.0))
+    }
+
+    /// Verifies the whole image, and returns the `context` of its MsgSnap, by which the receiver verifies it again.
+    ///
+    /// # Errors
+    /// The database is damaged, and must not be sent.
+    pub fn verify(&self) -> Result<Bytes, BackendError> {
+        Ok([DIGEST_PREFIX, &self.image.verify()?.0].concat().into())
+    }
+
+    /// As [`ReadView::read_image`].
+    ///
+    /// # Errors
+    /// A read of the file failed.
+    pub fn read_image(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.image.read_image(at, out)
     }
 
     /// Length of the database image, in bytes.

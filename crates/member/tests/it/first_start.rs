@@ -101,7 +101,8 @@ fn bootstrap_survives_power_loss() {
         for at in 1..=intact.calls() {
             let disk = SimDisk::new();
             disk.fault_at(at, Fault::PowerCut);
-            assert!(open(&disk, &config).is_err(), "call {at}");
+            let failure = open(&disk, &config).map(|opened| opened.backend.take_checksum_failure());
+            assert!(!matches!(failure, Ok(None)), "call {at}");
             let opened = open(&disk.crash(at), &config).unwrap_or_else(|error| panic!("call {at}: {error}"));
             assert_eq!(opened.start.entries, expected.entries, "call {at}");
             assert_eq!(opened.start.hard_state, expected.hard_state, "call {at}");
@@ -182,12 +183,32 @@ fn a_joining_member_starts_with_an_empty_wal() {
         assert_eq!(opened.initial_peers.len(), if first { 4 } else { 0 });
     }
     let mut as_new_cluster = config;
-    as_new_cluster.join_existing = false;
+    (as_new_cluster.join_existing, as_new_cluster.existing) = (false, None);
     match open(&disk, &as_new_cluster) {
-        Err(OpenError::Refused(text)) => {
+        Err(OpenError::Refused(text) | OpenError::Lost(_, text)) => {
             assert!(text.contains("is empty and was created for member 19aba25cdba0ab17"), "{text}")
         }
         _ => panic!("a joining member's WAL bootstrapped a new cluster"),
+    }
+}
+
+#[test]
+fn a_replaced_member_joins_with_its_original_flags() {
+    let (mut config, (_, mut existing)) = (config("m1"), joiner());
+    existing.members.retain(|member| member.name != "m1");
+    let mut added = existing.members.pop().expect("the unstarted member");
+    config.existing = Some(existing.clone());
+    assert!(refusal(&config).contains("62b63c6d19d2cc5f has been permanently removed"));
+
+    added.peer_urls = config.peer_urls.clone();
+    existing.members.push(added);
+    config.existing = Some(existing);
+    let disk = SimDisk::new();
+    // The second startup queries no peer, and its WAL is still empty.
+    for _ in 0..2 {
+        let opened = open(&disk, &config).expect("joins");
+        assert_eq!((opened.member_id, opened.start.entries.len()), (MemberId(0x19aba25cdba0ab17), 0));
+        config.existing = None;
     }
 }
 
@@ -245,4 +266,14 @@ fn has_log_is_true_after_the_first_startup() {
     drop(open(&disk, &config).expect("bootstraps"));
     assert!(bootstrap::has_log(&disk.dyn_disk(), &config).expect("checks"));
     assert!(disk.dyn_disk().exists(Path::new("/data/member/snap/db")).expect("checks"));
+}
+
+/// Otherwise `--auto-join` would not ask the peers again, and the member would derive an ID from its flags.
+#[test]
+fn a_first_start_that_ends_before_the_wal_leaves_the_member_empty() {
+    let (disk, mut config) = (SimDisk::new(), config("m2"));
+    config.join_existing = true;
+    assert!(open(&disk, &config).is_err());
+    assert!(disk.dyn_disk().exists(&config.db_path()).unwrap());
+    assert!(bootstrap::is_empty(&disk.dyn_disk(), &config).unwrap());
 }

@@ -284,8 +284,9 @@ fn receiving_a_snapshot_survives_power_loss() {
         let (disk, mut node) = set_up();
         assert_eq!(disk.calls(), from);
         disk.fault_at(at, Fault::PowerCut);
+        let received = receive(&mut node, &disk.dyn_disk(), &config, &leader, &second);
         assert!(
-            receive(&mut node, &disk.dyn_disk(), &config, &leader, &second).is_err(),
+            received.is_err() || node.parts.backend.take_checksum_failure().is_some(),
             "call {at}"
         );
         let was_acknowledged = !node.sent.is_empty();

@@ -65,6 +65,13 @@ impl Caller {
         self.metadata_value("hasleader") == Some(b"true")
     }
 
+    /// Whether the client opens a watch or keep-alive stream again when it ends. clientv3 always does; our client says so.
+    pub(crate) fn reopens_streams(&self) -> bool {
+        let Caller::Grpc(context) = self else { return false };
+        context.metadata.is_grpc_go() && self.client_version().is_some()
+            || self.metadata_value("quorate-movable").is_some()
+    }
+
     /// The `client-api-version` metadata, which labels a metric.
     pub fn client_version(&self) -> Option<&[u8]> {
         self.metadata_value("client-api-version")

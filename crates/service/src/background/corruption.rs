@@ -9,6 +9,7 @@ use api::{MemberId, Status};
 use member::cluster::Cluster;
 use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
 use member::propose::Body;
+use member::repair::Evidence;
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
@@ -18,7 +19,13 @@ use crate::peer_client::Peers;
 use crate::queues::Client;
 
 /// Fetches every other member's KV hash up to `revision`, concurrently.
-async fn fetch_peer_hashes(peers: &Peers, cluster: &Cluster, revision: i64, timeout: Duration) -> Responses {
+async fn fetch_peer_hashes(
+    peers: &Peers,
+    cluster: &Cluster,
+    revision: i64,
+    timeout: Duration,
+    logs_failures: bool,
+) -> Responses {
     let mut requests = JoinSet::new();
     for member in cluster.members() {
         if member.id() == cluster.local_id() || member.peer_urls.is_empty() {
@@ -36,6 +43,7 @@ async fn fetch_peer_hashes(peers: &Peers, cluster: &Cluster, revision: i64, time
                         };
                         return (member.id(), Some(hash));
                     }
+                    Err(_) if !logs_failures => {}
                     Err(error) => log::warn(
                         "failed hash kv request",
                         &[
@@ -71,7 +79,7 @@ pub async fn check_before_start(
     let local_hash = store
         .hash_kv(0)
         .map_err(|error| format!("{} failed to fetch hash ({error})", cluster.local_id()))?;
-    let responses = fetch_peer_hashes(peers, cluster, local_hash.revision, timeout).await;
+    let responses = fetch_peer_hashes(peers, cluster, local_hash.revision, timeout, true).await;
     let mut differ = false;
     for (id, hash) in responses.iter().filter_map(|(id, hash)| Some((id, hash.as_ref()?))) {
         let text = match differs(local_hash, *hash) {
@@ -114,9 +122,40 @@ pub async fn monitor(node: Arc<Node>, kind: Kind, interval: Duration) {
     }
 }
 
-async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) -> Result<(), Status> {
-    let mut event = Event::Start;
-    let (compared, mismatch) = loop {
+/// Quarantines this member if a majority agrees on another hash.
+pub async fn monitor_own_hash(node: Arc<Node>, interval: Duration) {
+    let check_own = async |check: &mut CorruptionCheck| {
+        // A check that fails has no verdict, and the next compaction brings another.
+        let Ok((_, Some(mismatch))) = compare(&node, check, false).await else {
+            return;
+        };
+        if mismatch.members.contains(&node.member_id()) {
+            let detail = format!("a majority has another hash at revision {}", mismatch.hash.revision);
+            node.quarantine(Evidence::Hash, detail);
+        }
+    };
+    // Checksums that were computed from the file include any damage that it already had.
+    if node.backend().rebuilt_checksums().is_some() && node.store().revision() > 1 {
+        while node.progress().current_at().is_none() {
+            tokio::time::sleep(node.limits().election / 4).await;
+        }
+        check_own(&mut CorruptionCheck::new(Kind::Own { is_full: true })).await;
+    }
+    let mut check = CorruptionCheck::new(Kind::Own { is_full: false });
+    loop {
+        tokio::time::sleep(interval).await;
+        check_own(&mut check).await;
+    }
+}
+
+/// Runs a check to its [`Step::Done`].
+async fn compare(
+    node: &Arc<Node>,
+    check: &mut CorruptionCheck,
+    logs_failures: bool,
+) -> Result<(Option<usize>, Option<Mismatch>), Status> {
+    let (mut event, timeout) = (Event::Start, node.limits().request_timeout);
+    loop {
         event = match check.step(node.state(), event) {
             Step::HashLocal => {
                 let store = node.store().clone();
@@ -124,12 +163,16 @@ async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) ->
                 Event::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
             }
             Step::AskPeers(revision) => Event::Responses(
-                fetch_peer_hashes(node.peers(), node.cluster(), revision, node.limits().request_timeout).await,
+                fetch_peer_hashes(node.peers(), node.cluster(), revision, timeout, logs_failures).await,
             ),
             Step::ReadIndex => node.read_index().await.map(|()| Event::CaughtUp)?,
-            Step::Done { compared, mismatch } => break (compared, mismatch),
+            Step::Done { compared, mismatch } => return Ok((compared, mismatch)),
         };
-    };
+    }
+}
+
+async fn run_check(node: &Arc<Node>, check: &mut CorruptionCheck, kind: Kind) -> Result<(), Status> {
+    let (compared, mismatch) = compare(node, check, true).await?;
     if let Some(Mismatch { members, hash, reason }) = mismatch {
         let ids = members.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let revision = field("revision", hash.revision);

@@ -7,6 +7,8 @@ pub mod corruption;
 pub(crate) mod files;
 mod memory;
 mod nospace;
+mod promotion;
+pub(crate) mod repair;
 mod stall;
 mod versions;
 
@@ -42,5 +44,9 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
             forced: explicit.is_some(),
         };
         tokio::spawn(corruption::monitor(node.clone(), kind, config.compact_hash_check_time.to_std()));
+        tokio::spawn(corruption::monitor_own_hash(node.clone(), config.compact_hash_check_time.to_std()));
+    }
+    if config.auto_join && !config.standby {
+        tokio::spawn(promotion::request_when_stable(node.clone()));
     }
 }

@@ -54,6 +54,8 @@ impl Pinned {
         node.committer().send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
         committed.blocking_recv().map_err(|_| stopped())?;
         let view = node.backend().view().committed();
+        node.verify_copy(|| view.verify())
+            .map_err(|status| io::Error::other(status.message))?;
         let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
         let revision = revision(&view).map_err(io::Error::other)?;
         let database_size = node.backend().size();

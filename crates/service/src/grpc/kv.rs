@@ -94,7 +94,7 @@ async fn range_local(
         let opened = task_node.store().open_range(request, task_node.header_without_revision(), first);
         task_node.metrics().mvcc_range_total.inc();
         task_node.metrics().range_took(opened.is_ok(), started.elapsed());
-        opened.map_err(store_error)
+        opened.map_err(|error| task_node.read_error(error))
     };
     let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
     let (first, cursor) = (Encoded::from_chunks(first), Arc::new(cursor));
@@ -181,7 +181,7 @@ fn finish_range(
     let result = found.map(|response| encode_range_response(&response, header));
     node.metrics().mvcc_range_total.inc();
     node.metrics().range_took(result.is_ok(), started.elapsed());
-    result.map_err(store_error)
+    result.map_err(|error| node.read_error(error))
 }
 
 /// Handles RangeStream: a Range response in several messages, all at one revision.
@@ -230,7 +230,7 @@ pub async fn range_stream(
         };
         let chunk;
         (chunks, chunk) = node.pools().reads.run(client, next).await?;
-        let Some(chunk) = chunk.transpose().map_err(store_error)? else {
+        let Some(chunk) = chunk.transpose().map_err(|error| node.read_error(error))? else {
             return Ok(());
         };
         counts.response_bytes = chunk.len() as u64;
@@ -332,7 +332,7 @@ async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> 
 }
 
 async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
-    if let Some(response) = node.store().txn_if_short(&request).map_err(store_error)? {
+    if let Some(response) = node.store().txn_if_short(&request).map_err(|error| node.read_error(error))? {
         count_reads(&node, &request, &response);
         return Ok(finish_txn(&node, response));
     }
@@ -343,7 +343,7 @@ async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> 
     let pool = pool_for(&node, ranges)?;
     let task_node = node.clone();
     let read = move || {
-        let response = task_node.store().txn(&request).map_err(store_error)?;
+        let response = task_node.store().txn(&request).map_err(|error| task_node.read_error(error))?;
         count_reads(&task_node, &request, &response);
         Ok(finish_txn(&task_node, response))
     };

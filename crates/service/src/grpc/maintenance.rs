@@ -147,6 +147,9 @@ pub async fn snapshot(
     node.commit().await?;
     let started = Instant::now();
     let mut reader = SnapshotReader::new(&node);
+    let (task_node, view) = (node.clone(), reader.view.clone());
+    let verify = move || task_node.verify_copy(|| view.verify());
+    node.pools().scans.run(caller.client(), verify).await??;
     let fields = [
         field("total-bytes", reader.view.image_size()),
         field("size", sizes::text(reader.view.image_size())),

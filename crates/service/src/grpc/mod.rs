@@ -122,11 +122,23 @@ impl Services {
         if self.node.cluster().is_local_learner() && !is_allowed_on_learner(entry.method, message) {
             return Err(Error::NotSupportedForLearner.into());
         }
+        if uses_keys(entry.method) {
+            self.node.check_trusted()?;
+        }
         if caller.needs_leader() && !self.node.progress().expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok(())
     }
+}
+
+/// Whether a method's response depends on the stored keys.
+fn uses_keys(method: Method) -> bool {
+    use Method::{Campaign, DeleteRange, Leader, Lock, Observe, Proclaim, Put, Range, RangeStream, Txn, Watch};
+    matches!(
+        method,
+        Range | RangeStream | Put | DeleteRange | Txn | Watch | Lock | Campaign | Proclaim | Leader | Observe
+    )
 }
 
 impl http2::Service for Services {

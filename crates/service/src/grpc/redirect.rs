@@ -56,10 +56,10 @@ pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8])
     .await
 }
 
-/// Whether to close a stream. clientv3 reconnects watches and keep-alives automatically. Other clients would report an
-/// error, so their streams close only if they require a leader.
+/// Whether to close a stream. A client that does not reopen it would report an error, so its stream closes only if it
+/// requires a leader.
 fn is_movable(method: Method, caller: &Caller, verdict: Verdict) -> bool {
-    let resumes = matches!(caller, Caller::Grpc(_)) && caller.client_version().is_some();
+    let resumes = caller.reopens_streams();
     match method {
         Method::Watch if resumes => true,
         // Renewals need no disk, and reopening their stream takes clientv3 half a second of the lease.
@@ -93,7 +93,7 @@ pub(super) async fn displaced_stream(node: &Node, caller: &Caller, method: Metho
     };
     let status = node.displaced(stream, |verdict| is_movable(method, caller, verdict)).await;
     // Other clients know this error from etcd. clientv3 would report it instead of reopening the stream.
-    if caller.client_version().is_none() && node.progress().leader() == 0 {
+    if !caller.reopens_streams() && node.progress().leader() == 0 {
         return Status {
             unprocessed: status.unprocessed,
             ..Error::NoLeader.into()

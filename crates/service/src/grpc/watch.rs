@@ -201,17 +201,33 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let failed = |error: HistoryError| Status::new(Code::Unknown, error.to_string());
+    let polled = poll_hub(node, caller, stream, header, ready).await?;
+    // An event lacks its previous value if that is damaged. The client resumes at a member that has it.
+    if (polled.is_err() || !ready.is_empty()) && node.notice_damage() {
+        node.check_trusted()?;
+        if let Some(damage) = node.backend().damage().filter(|_| polled.is_err() || node.has_other_voters()) {
+            return Err(node.damage_error(damage));
+        }
+    }
+    polled.map_err(|error| Status::new(Code::Unknown, error.to_string()))
+}
+
+async fn poll_hub(
+    node: &Arc<Node>,
+    caller: &Caller,
+    stream: &Arc<WatchStream>,
+    header: &ResponseHeader,
+    ready: &mut Vec<RawWatchResponse>,
+) -> Result<Result<Polled, HistoryError>, Status> {
     if !stream.is_behind() {
-        return stream.poll(node.store(), header, ready).map_err(failed);
+        return Ok(stream.poll(node.store(), header, ready));
     }
     let (task_node, stream, header) = (node.clone(), stream.clone(), *header);
     let catch_up = move || {
         let mut ready = Vec::new();
-        let polled = stream.poll(task_node.store(), &header, &mut ready)?;
-        Ok((polled, ready))
+        (stream.poll(task_node.store(), &header, &mut ready), ready)
     };
-    let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?.map_err(failed)?;
+    let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?;
     ready.extend(caught_up);
     Ok(polled)
 }

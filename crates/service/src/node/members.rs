@@ -272,7 +272,7 @@ impl Node {
         Err(Error::Timeout.into())
     }
 
-    async fn promote_locally(&self, id: MemberId) -> Result<Vec<Member>, Status> {
+    pub(crate) async fn promote_locally(&self, id: MemberId) -> Result<Vec<Member>, Status> {
         let status = self.replication_status().await?;
         match self.with_guards(|guards| guards.check_promote(id, &status)) {
             Ok(()) => self.change_members(MemberChange::Promote(id.0)).await,

@@ -12,6 +12,7 @@ mod learners;
 mod leases;
 mod members;
 mod propose;
+mod quarantine;
 mod quotas;
 mod read;
 mod redirects;
@@ -52,6 +53,7 @@ pub(crate) use leadership::monitor_leader_loss;
 use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 use propose::Proposals;
+use quarantine::Quarantined;
 pub(crate) use quotas::excess_action;
 use read::Reads;
 use redirects::Redirects;
@@ -132,6 +134,7 @@ pub struct Node {
     leadership: Leadership,
     learner_limit: LearnerLimit,
     proposals: Proposals,
+    quarantined: Quarantined,
     reads: Reads,
     redirects: Redirects,
     /// Compactions that are scheduled and not finished.
@@ -214,6 +217,7 @@ impl Node {
                 adding: tokio::sync::Mutex::default(),
             },
             proposals: Proposals::default(),
+            quarantined: Quarantined::default(),
             reads: Reads::default(),
             redirects: Redirects::new(config.feature_gates.is_on("StepAside"), config.request_timeout()),
             compactions: watch::Sender::default(),

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
+use super::Node;
 use super::audit::AuditedCall;
-use super::{Node, store_error};
 use crate::auth::Caller;
 
 /// A waiting write that is not woken checks again after this time.
@@ -64,8 +64,9 @@ impl Node {
             self.protect_settings(caller, &request).await?;
         }
         check_settings(&request)?;
+        self.check_applicable(&request)?;
         let verdict = self.prefix_quotas().check(&self.state, &request, View::Local, || self.now());
-        let reservation = match verdict.map_err(store_error)? {
+        let reservation = match verdict.map_err(|error| self.read_error(error))? {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,
             verdict => Box::pin(self.wait_for_quota(caller, request, verdict)).await?,
         };
@@ -148,7 +149,7 @@ impl Node {
             } else {
                 check()
             };
-            (verdict, ticket) = (checked.0.map_err(store_error)?, checked.1);
+            (verdict, ticket) = (checked.0.map_err(|error| self.read_error(error))?, checked.1);
         }
     }
 

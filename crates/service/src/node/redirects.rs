@@ -200,12 +200,8 @@ impl Node {
 
     /// Peers that seem to have exited may only be rejecting this member's connections. That is too unlikely to risk an
     /// error for a client that might not retry.
-    fn is_worth_moving(&self, Redirectable { caller, method, .. }: Redirectable<'_>) -> bool {
-        // Our own client retries calls, but leaves the reopening of a stream to its user.
-        let is_stream = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
-        is_grpc_go(caller)
-            || caller.client_version().is_some() && !is_stream
-            || self.progress().outlook() != Outlook::QuorumGone
+    fn is_worth_moving(&self, caller: &Caller) -> bool {
+        is_grpc_go(caller) || caller.client_version().is_some() || self.progress().outlook() != Outlook::QuorumGone
     }
 
     /// Carries out a decision. Returns the refusal that it calls for, if any.
@@ -225,15 +221,33 @@ impl Node {
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
     pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
-        let Some((connection, call)) = self.describe(call).filter(|_| self.is_worth_moving(call)) else {
+        let caller = call.caller;
+        let Some((connection, mut call)) = self.describe(call).filter(|_| self.is_worth_moving(caller)) else {
             return Ok(());
         };
-        let mut decision = self.redirector().call(self.now(), connection, call);
-        while let Decision::WaitUntil(at) = decision {
+        let mut is_new = true;
+        loop {
+            // Such a call fails at once with etcd's error, unless its client hides a refusal and may find a leader.
+            if caller.needs_leader() && !self.progress().expects_leader() {
+                if !(is_grpc_go(caller) || caller.reopens_streams()) || self.progress().outlook() == Outlook::QuorumGone
+                {
+                    return Ok(());
+                }
+                if call.retries == Retries::Once {
+                    call.retries = Retries::Many;
+                }
+            }
+            let decide = if std::mem::take(&mut is_new) {
+                Redirector::call
+            } else {
+                Redirector::reconsider
+            };
+            let decision = decide(&mut self.redirector(), self.now(), connection, call);
+            let Decision::WaitUntil(at) = decision else {
+                return self.carry_out(connection, decision).map_or(Ok(()), Err);
+            };
             tokio::time::sleep(at.saturating_sub(self.now()).min(DECISION_POLL)).await;
-            decision = self.redirector().reconsider(self.now(), connection, call);
         }
-        self.carry_out(connection, decision).map_or(Ok(()), Err)
     }
 
     /// Notes that an unfit member serves a call that needs no quorum.
@@ -253,7 +267,7 @@ impl Node {
         self.watch_fitness(|| {
             let verdict = *self.redirects.verdict.borrow();
             let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
-            if !self.is_worth_moving(call) {
+            if !self.is_worth_moving(caller) {
                 return None;
             }
             let Some((connection, mut call)) = self.describe(call) else {

@@ -18,6 +18,7 @@ use member::lessor::LeaseError;
 use prost::Message;
 use serde::Deserialize;
 
+use super::healing::Healing;
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
@@ -58,16 +59,27 @@ pub trait PeerMember: Send + Sync {
 /// The HTTP handler of a member's peer endpoints.
 pub struct PeerEndpoints {
     member: Arc<dyn PeerMember>,
+    healing: Option<Healing>,
 }
 
 impl PeerEndpoints {
     pub fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
-        PeerEndpoints { member }
+        PeerEndpoints { member, healing: None }
+    }
+
+    pub(crate) fn with_healing(self, healing: Healing) -> PeerEndpoints {
+        PeerEndpoints {
+            healing: Some(healing),
+            ..self
+        }
     }
 
     /// Routes a request by its path.
     pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
+        if let Some(healing) = self.healing.as_ref().filter(|healing| healing.serves(&path)) {
+            return healing.handle(request).await;
+        }
         match path.as_str() {
             "/members" => self.members(&method),
             "/version" => match require_method(&method, Method::GET, "GET") {
@@ -261,7 +273,7 @@ impl PeerEndpoints {
 }
 
 /// Encodes the body of `/members`.
-fn members_json(members: &[Member]) -> Bytes {
+pub(super) fn members_json(members: &[Member]) -> Bytes {
     let mut json = BytesMut::from(&b"["[..]);
     for (index, member) in members.iter().enumerate() {
         if index > 0 {
@@ -287,7 +299,7 @@ fn require_method(method: &Method, allowed: Method, name: &'static str) -> Resul
 }
 
 /// Collects a body of at most `limit` bytes.
-async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, Response<Body>> {
+pub(super) async fn read_body(mut body: Body, limit: usize) -> Result<Bytes, Response<Body>> {
     let mut all = BytesMut::new();
     while let Some(chunk) = body.chunk().await {
         let chunk = chunk.map_err(|_| response::error(StatusCode::BAD_REQUEST, "error reading body"))?;

@@ -1,7 +1,8 @@
 //! Queries the running members before this member's first start. For a new cluster, the result shows whether this
-//! member was already bootstrapped. For a join, it provides the membership, and the versions are checked.
+//! member was already bootstrapped, or is expected to join. For a join, it provides the membership, and the versions
+//! are checked.
 //!
-//! As in etcd, the members are tried in turn and the first response is used. `member::bootstrap` assigns the IDs.
+//! As in etcd, the members are tried in turn. `member::bootstrap` assigns the IDs.
 
 use std::time::{Duration, Instant};
 
@@ -50,13 +51,24 @@ pub async fn fetch_existing_cluster(
         .flat_map(|(_, urls)| urls.iter().map(ToString::to_string))
         .collect();
     urls.sort();
-    if config.initial_cluster_state != "existing" {
-        let found = fetch(peers, &urls, BOOTSTRAP_TIMEOUT, false).await.ok();
-        return Ok(found.map(|cluster| with_configured_urls(cluster, initial)));
-    }
-    let cluster = fetch(peers, &urls, JOIN_TIMEOUT, true).await.map_err(JoinError::Fetch)?;
-    let cluster = with_configured_urls(cluster, initial);
     let local_urls = initial.members().get(&config.name);
+    let cluster = if config.initial_cluster_state == "existing" {
+        let cluster = fetch(peers, &urls).await.map_err(JoinError::Fetch)?;
+        with_configured_urls(cluster, initial)
+    } else {
+        let found = find_running(peers, &urls).await;
+        let own_urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
+        match found.map(|cluster| with_configured_urls(cluster, initial)) {
+            Some(cluster) if cluster.awaits(&own_urls) => {
+                log::info(
+                    "joining the running cluster, which lists an unstarted member at this peer URL",
+                    &[field("cluster-id", cluster.cluster_id.to_string())],
+                );
+                cluster
+            }
+            other => return Ok(other),
+        }
+    };
     let others: Vec<&Member> = cluster
         .members
         .iter()
@@ -69,19 +81,27 @@ pub async fn fetch_existing_cluster(
     Ok(Some(cluster))
 }
 
-async fn fetch(
-    peers: &Peers,
-    urls: &[String],
-    timeout: Duration,
-    log_errors: bool,
-) -> Result<RemoteCluster, &'static str> {
+/// A peer that is empty or still starting knows less than the others, so its response is only the last resort.
+async fn find_running(peers: &Peers, urls: &[String]) -> Option<RemoteCluster> {
+    let mut starting = None;
     for url in urls {
-        match peers.members(url, timeout).await {
+        match peers.members(url, BOOTSTRAP_TIMEOUT).await {
+            Ok(cluster) if cluster.members.iter().any(|member| !member.client_urls.is_empty()) => return Some(cluster),
+            Ok(cluster) => starting = starting.or(Some(cluster)),
+            Err(_) => {}
+        }
+    }
+    starting
+}
+
+async fn fetch(peers: &Peers, urls: &[String]) -> Result<RemoteCluster, &'static str> {
+    for url in urls {
+        match peers.members(url, JOIN_TIMEOUT).await {
             Ok(cluster) if cluster.members.is_empty() => {
                 return Err("failed to get raft cluster member(s) from the given URLs");
             }
             Ok(cluster) => return Ok(cluster),
-            Err(error) if log_errors => {
+            Err(error) => {
                 let address = format!("{url}/members");
                 let message = match error {
                     CallError::Answer(_) => "failed to unmarshal cluster response",
@@ -89,7 +109,6 @@ async fn fetch(
                 };
                 log::warn(message, &[field("address", address), error_field(&error)]);
             }
-            Err(_) => {}
         }
     }
     Err("could not retrieve cluster information from the given URLs")
@@ -115,7 +134,7 @@ fn with_configured_urls(cluster: RemoteCluster, initial: &InitialCluster) -> Exi
 const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// At least one member must report a cluster version, and all reported versions must be compatible.
-async fn check_versions(peers: &Peers, others: &[&Member], timeout: Duration) -> Result<(), JoinError> {
+pub(crate) async fn check_versions(peers: &Peers, others: &[&Member], timeout: Duration) -> Result<(), JoinError> {
     let local = Version::server_minor();
     let mut allowed = MIN_CLUSTER_VERSION..=local;
     // Skips the downgrade query if the quorum needs the joining member, as when a cluster grows from one to two.

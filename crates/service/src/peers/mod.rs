@@ -1,6 +1,8 @@
 //! The peer port: the Raft transport's view of the member, the other endpoints, and the checks of a starting member.
 
 mod endpoints;
+pub(crate) mod first_contact;
+pub(crate) mod healing;
 pub mod join;
 mod member;
 pub mod preflight;

@@ -6,10 +6,11 @@ use api::MemberId;
 use audit::Audit;
 use config::Config;
 use config::startup::Prepared;
-use member::bootstrap::{self, Note, OpenError};
+use member::bootstrap::{self, Note, OpenError, Unconfirmed};
 use member::cluster::Cluster;
 use member::fitness;
 use member::handles::Handles;
+use member::repair::{Evidence, Files, Quarantine};
 use member::replicate::Replicator;
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
@@ -19,8 +20,10 @@ use world::os::OsClock;
 use super::RunError;
 use super::open::Opened;
 use crate::auth::AuthConfig;
+use crate::background::repair::unix_time;
 use crate::node::Node;
 use crate::peers::Peers;
+use crate::peers::first_contact::Gate;
 use crate::peers::removal::RemovalMonitor;
 use crate::peers::transport::{MemberHost, PeerTransport};
 use crate::report::{self, changes};
@@ -37,6 +40,10 @@ pub struct Assembled {
     pub machines: Machines,
     pub queues: Queues,
     pub settings: Settings,
+    pub files: Files,
+    pub gate: Arc<Gate>,
+    /// For an initial member that has not been confirmed: the record of that, and the number of initial members.
+    pub unconfirmed: Option<(Unconfirmed, usize)>,
 }
 
 /// Builds the node and everything that its threads need. The transport connects to the members that are known before
@@ -48,13 +55,22 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         clock,
         peers,
         member: mut opened,
+        files,
+        quarantine,
+        unconfirmed,
     } = opened;
+    let gate = Arc::new(Gate::default());
+    let unconfirmed = unconfirmed.exists()?.then_some((unconfirmed, opened.members_at_commit));
+    if unconfirmed.is_some() {
+        gate.close();
+    }
     let config = &prepared.config;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let queues = Queues::new();
     let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
     report::register(node.metrics(), &node, &config.feature_gates);
     report::fitness::register(node.metrics(), config);
+    report_damage(&node, &files, quarantine)?;
     changes::log_recovered_members(&node, &node.cluster().members());
     let settings = settings(config, disk);
     let removal = Arc::new(RemovalMonitor::default());
@@ -64,6 +80,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         snap_dir: settings.snap_dir.clone(),
         removal: removal.clone(),
         arrived: Notify::new(),
+        first_contact: gate.clone(),
     };
     let incarnation = node.ids().next();
     let transport = PeerTransport::start(host, config, incarnation);
@@ -82,7 +99,28 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         machines,
         queues,
         settings,
+        files,
+        gate,
+        unconfirmed,
     })
+}
+
+fn report_damage(node: &Node, files: &Files, quarantine: Option<Quarantine>) -> std::io::Result<()> {
+    if let Some(reason) = node.backend().rebuilt_checksums().filter(|_| node.store().revision() > 1) {
+        log::info(
+            "computed the checksums from the database",
+            &[field("checksum-file", reason.to_string())],
+        );
+    }
+    for evidence in Evidence::ALL {
+        node.metrics().quarantined.with(&[evidence.name()]);
+    }
+    let last_repair = files.last_repair(unix_time())?.unwrap_or_default();
+    node.metrics().last_repair_timestamp_seconds.set(last_repair.as_secs() as i64);
+    if let Some(Quarantine { evidence, detail }) = quarantine {
+        node.quarantine(evidence, detail);
+    }
+    Ok(())
 }
 
 /// Splits the result of bootstrap into the shared node and the state machines that the threads will own.

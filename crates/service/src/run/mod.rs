@@ -2,9 +2,12 @@
 //! threads and the peer listeners, serve clients once caught up, and shut down gracefully.
 
 mod assemble;
+mod auto_join;
 mod listeners;
 mod open;
+mod repair;
 mod running;
+mod waiting;
 
 use std::io;
 use std::pin::pin;
@@ -62,24 +65,40 @@ pub enum Stage {
     Stopped(Result<(), RunError>),
 }
 
-/// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns.
+/// How one run of a member has ended.
+enum End {
+    Stopped,
+    /// It must open its data directory again, to repair it or to join under a new ID.
+    Restart,
+}
+
+/// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns. After a
+/// restart for a repair, it reports the first stages again.
 pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report: impl FnMut(Stage)) {
-    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => {
-            let result = runtime.block_on(run_member(prepared, stop, &mut report));
-            // The process may exit on the report, and the listeners' tasks still have to delete their socket files.
-            runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
-            report(Stage::Stopped(result));
+    let (mut stop, mut prepared, mut restarts) = (pin!(stop), prepared.clone(), 0);
+    let result = loop {
+        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => break Err(error.into()),
+        };
+        let result = runtime.block_on(run_member(&prepared, &mut stop, &mut restarts, &mut report));
+        // The process may exit on the report, and the listeners' tasks still have to delete their socket files.
+        runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
+        match result {
+            Ok(End::Restart) => restarts += 1,
+            other => break other.map(drop),
         }
-        Err(error) => report(Stage::Stopped(Err(error.into()))),
-    }
+        (prepared.member_initialized, prepared.config.force_new_cluster) = (true, false);
+    };
+    report(Stage::Stopped(result));
 }
 
 async fn run_member(
     prepared: &Prepared,
     stop: impl Future<Output = ()>,
+    restarts: &mut u32,
     report: &mut impl FnMut(Stage),
-) -> Result<(), RunError> {
+) -> Result<End, RunError> {
     let mut stop = pin!(stop);
     // Binds first, so that a second process with the same addresses fails before it touches a data directory.
     let sockets = Sockets::open(&prepared.config)?;
@@ -89,30 +108,53 @@ async fn run_member(
     }
     log::info("starting an etcd server", &config::describe(prepared));
     let opened = tokio::select! {
-        opened = open::open(prepared) => opened?,
-        // Opening can wait indefinitely, for discovery or for another process's lock on the database.
-        () = &mut stop => return Ok(()),
+        opened = open::open(prepared, &sockets) => opened?,
+        // Opening can wait indefinitely: for discovery, for a cluster to join, or for another process's lock.
+        () = &mut stop => return Ok(End::Stopped),
     };
+    if opened.quarantine.is_none() {
+        *restarts = 0;
+    }
     let limiter = open::connection_limiter()?;
     let assembled = assemble::assemble(opened)?;
-    let member = RunningMember::start(assembled, sockets.peers, &limiter).await?;
+    let member = RunningMember::start(assembled, sockets.peers, &limiter, *restarts).await?;
     let listeners = ClientListeners::new(&member, limiter)?;
     // Metrics and health must be available while the member waits for a quorum.
     listeners.serve_metrics(sockets.metrics);
-    tokio::select! {
-        () = member.wait_ready() => {}
-        () = &mut stop => return Ok(()),
-        () = member.removed() => return Ok(()),
+    let ready = tokio::select! {
+        ready = member.wait_ready() => ready,
+        () = &mut stop => return Ok(End::Stopped),
+        () = member.removed() => return Ok(End::Stopped),
+        () = member.node.restart_requested() => {
+            member.shut_down(listeners).await;
+            return Ok(End::Restart);
+        }
+    };
+    if let Err(error) = ready {
+        let unconfirmed = member.unconfirmed.clone();
+        member.shut_down(listeners).await;
+        unconfirmed.map_or(Ok(()), |(record, _)| record.discard_data())?;
+        return if prepared.config.auto_join && matches!(error, RunError::Open(_)) {
+            Ok(End::Restart)
+        } else {
+            Err(error)
+        };
     }
     member.defragment_at_startup().await;
     log::info("ready to serve client requests", &[]);
     listeners.serve_clients(sockets.clients, sockets.http_clients);
     report(Stage::Ready);
-    tokio::select! {
+    let (end, is_removed) = tokio::select! {
+        () = stop => (End::Stopped, false),
+        () = member.node.restart_requested() => (End::Restart, false),
+        () = member.removed() => (End::Stopped, true),
+    };
+    if is_removed {
+        member.drain_after_removal().await;
+    } else {
         // Clients are still served during the transfer.
-        () = stop => member.node.retire().await,
-        () = member.removed() => member.drain_after_removal().await,
+        member.node.retire().await;
     }
     member.shut_down(listeners).await;
-    Ok(())
+    Ok(end)
 }

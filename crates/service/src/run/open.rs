@@ -1,20 +1,22 @@
 //! Startup, step 1: binds the sockets, finds the other members, and opens the data directory.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use compat::url::Url;
-use config::Config;
-use config::discovery;
 use config::startup::Prepared;
-use member::bootstrap::{self, ExistingCluster, OpenError};
+use config::{Config, InitialCluster, discovery};
+use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
+use member::join::Data;
+use member::repair::{Evidence, Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
-use super::RunError;
+use super::{RunError, auto_join, repair};
 use crate::background::corruption;
+use crate::background::repair::{since_last_repair, unix_time};
 use crate::peers::{Dialler, Peers, join, preflight};
 
 /// Bound listeners, each with its URL.
@@ -79,11 +81,14 @@ pub struct Opened {
     pub clock: OsClock,
     pub peers: Peers,
     pub member: bootstrap::Opened,
+    pub files: Files,
+    pub quarantine: Option<Quarantine>,
+    pub unconfirmed: Unconfirmed,
 }
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
 /// corruption check if it is enabled.
-pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
+pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunError> {
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
     let clock = OsClock::default();
@@ -94,17 +99,21 @@ pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     };
     let (peer_tls, trust) = prepared.tls.dialling.clone();
     let peers = Peers::new(Dialler::new(peer_tls, trust).from_address(config.member_local_address()));
-    let existing = if prepared.member_initialized {
+    let existing = if prepared.member_initialized || config.auto_join {
         None
     } else {
         join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
-    let member = open_directory(&disk, &prepared, existing, &clock, &peers).await?;
-    if prepared.member_initialized && config.feature_gates.is_on("InitialCorruptCheck") {
+    let mut member_config = member_config(&prepared, existing);
+    let (member, quarantine) = open_or_heal((&prepared, sockets, &peers), &disk, &mut member_config, &clock).await?;
+    if prepared.member_initialized && quarantine.is_none() && config.feature_gates.is_on("InitialCorruptCheck") {
         let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
         checked.await.map_err(RunError::Corrupt)?;
     }
     Ok(Opened {
+        files: member_config.repair_files(&disk),
+        unconfirmed: Unconfirmed::new(&disk, &member_config),
+        quarantine,
         prepared,
         disk,
         clock,
@@ -113,24 +122,91 @@ pub async fn open(prepared: &Prepared) -> Result<Opened, RunError> {
     })
 }
 
+/// Opens the data directory. If it is damaged or empty, first repairs it or joins the cluster, where that is allowed.
+async fn open_or_heal(
+    host @ (prepared, _, peers): (&Prepared, &Sockets, &Peers),
+    disk: &DynDisk,
+    config: &mut bootstrap::Config,
+    clock: &OsClock,
+) -> Result<(bootstrap::Opened, Option<Quarantine>), RunError> {
+    let files = config.repair_files(disk);
+    let (mut may_repair, mut may_join) = (!config.force_new_cluster, config.auto_join && !config.force_new_cluster);
+    if may_join {
+        if bootstrap::is_empty(disk, config)? {
+            may_join = false;
+            auto_join::negotiate(host, config, Data::None).await?;
+        } else if let Ok(initial) = prepared.configured_cluster() {
+            // A first start may have been interrupted.
+            config.initial_cluster = pairs(&initial);
+        }
+    }
+    loop {
+        let opened = open_directory(disk, prepared, config, clock, peers).await;
+        let found = match &opened {
+            Ok(member) => bootstrap::repair::quarantine_of(member, &files).map_err(config.disk_error())?,
+            Err(RunError::Open(error)) => error.evidence().map(|evidence| Quarantine {
+                evidence,
+                detail: error.to_string(),
+            }),
+            Err(_) => None,
+        };
+        let Some(mut found) = found else { return Ok((opened?, None)) };
+        let has_log = bootstrap::has_log(disk, config)?;
+        let has_new_checksums = opened.as_ref().is_ok_and(|member| member.backend.rebuilt_checksums().is_some());
+        if has_new_checksums && found.evidence == Evidence::Database {
+            // They include the damage. Unless the repair below succeeds, no read may be trusted.
+            let unverifiable = Quarantine {
+                evidence: Evidence::Hash,
+                detail: format!("{}; the checksums were lost since", found.detail),
+            };
+            files.record(&unverifiable, unix_time()).map_err(config.disk_error())?;
+            if !may_repair {
+                found = unverifiable;
+            }
+        }
+        if found.evidence == Evidence::Database && has_log && std::mem::take(&mut may_repair) {
+            // A member that can start must not keep its vote from the others, and repairs itself later.
+            let patience = if opened.is_ok() { Duration::ZERO } else { config.request_timeout() };
+            drop(opened);
+            match repair::replace_database(host, (disk, config), &found, patience).await {
+                Err(RunError::Open(error)) if may_join && error.evidence().is_some() => {
+                    found.detail = error.to_string()
+                }
+                _ => continue,
+            }
+        } else if opened.is_ok() || !may_join || found.evidence == Evidence::Database && has_log {
+            return Ok((opened?, Some(found)));
+        }
+        (found.evidence, may_join) = (Evidence::Wal, false);
+        log::error(
+            "this member's data is unusable, so it must join under a new ID",
+            &[field("detail", &found.detail)],
+        );
+        let since_last_repair = since_last_repair(&files);
+        auto_join::negotiate(host, config, Data::Unusable { since_last_repair }).await?;
+        files.set_everything_aside(&found, unix_time()).map_err(config.disk_error())?;
+        log::warn(
+            "moved the damaged files aside",
+            &[log::display("path", &files.aside_dir().display())],
+        );
+    }
+}
+
 /// Waits, as etcd does, while another process holds the database.
 async fn open_directory(
     disk: &DynDisk,
     prepared: &Prepared,
-    existing: Option<ExistingCluster>,
+    config: &mut bootstrap::Config,
     clock: &OsClock,
     peers: &Peers,
 ) -> Result<bootstrap::Opened, RunError> {
     const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
     /// A restarted member may briefly wait for its previous process to exit, which needs no warning.
     const LOCK_WARNING_DELAY: Duration = Duration::from_secs(1);
-    let unix_ms = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as u64);
+    let unix_ms = unix_time().as_millis() as u64;
     let mut warned = false;
-    let mut config = member_config(prepared, existing);
     loop {
-        match bootstrap::open(disk, &config, clock.now(), unix_ms) {
+        match bootstrap::open(disk, config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
                 if !warned && clock.now() > LOCK_WARNING_DELAY {
                     warned = true;
@@ -154,12 +230,16 @@ async fn open_directory(
     }
 }
 
+/// Each member's name with each of its peer URLs.
+pub fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
+    let members = cluster.members().iter();
+    members
+        .flat_map(|(name, urls)| urls.iter().map(|url| (name.clone(), url.to_string())))
+        .collect()
+}
+
 fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> bootstrap::Config {
     let config = &prepared.config;
-    let members = prepared.initial_cluster.members().iter();
-    let initial_cluster = members
-        .flat_map(|(name, urls)| urls.iter().map(|url| (name.clone(), url.to_string())))
-        .collect();
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     bootstrap::Config {
         name: config.name.clone(),
@@ -167,10 +247,11 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         wal_dir: (!config.wal_dir.is_empty()).then(|| config.wal_dir_path()),
         peer_urls: texts(&config.initial_advertise_peer_urls),
         client_urls: texts(&config.advertise_client_urls),
-        initial_cluster,
+        initial_cluster: pairs(&prepared.initial_cluster),
         initial_cluster_token: config.initial_cluster_token.clone(),
         join_existing: config.initial_cluster_state == "existing",
         existing,
+        auto_join: config.auto_join,
         force_new_cluster: config.force_new_cluster,
         others_given_up: config.is_repeated("force-new-cluster"),
         tick: config.heartbeat(),

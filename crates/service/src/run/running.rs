@@ -7,6 +7,8 @@ use std::time::Duration;
 use compat::url::Url;
 use config::Config;
 use config::startup::Prepared;
+use crossbeam_channel::Sender;
+use member::bootstrap::Unconfirmed;
 use net::accept::ConnectionLimiter;
 use telemetry::log::{self, field};
 use tokio::runtime::Handle;
@@ -19,6 +21,8 @@ use super::open::Listeners;
 use crate::background;
 use crate::backup::{self, Backup};
 use crate::node::Node;
+use crate::peers::first_contact::Gate;
+use crate::peers::healing::Healing;
 use crate::peers::transport::{PeerListenerConfig, PeerTransport, listen};
 use crate::peers::{NodeMember, PeerEndpoints, preflight, removal};
 use crate::threads::{self, Settings, Threads};
@@ -40,6 +44,9 @@ pub struct RunningMember {
     threads: Threads,
     backup: Option<Backup>,
     exporting: Option<JoinHandle<()>>,
+    gate: Arc<Gate>,
+    pub unconfirmed: Option<(Unconfirmed, usize)>,
+    _scrubbing: Option<Sender<()>>,
     _transport: PeerTransport,
 }
 
@@ -49,6 +56,7 @@ impl RunningMember {
         assembled: Assembled,
         listeners: Listeners,
         limiter: &ConnectionLimiter,
+        restarts: u32,
     ) -> Result<RunningMember, RunError> {
         let Assembled {
             prepared,
@@ -59,6 +67,9 @@ impl RunningMember {
             machines,
             queues,
             settings,
+            files,
+            gate,
+            unconfirmed,
         } = assembled;
         let (config, peer_runtime) = (&prepared.config, transport.runtime());
         let exporting = Tracer::start(config, node.leaving()).map(|(tracer, exporting)| {
@@ -68,7 +79,8 @@ impl RunningMember {
         for runtime in [peer_runtime.clone(), Handle::current()] {
             node.metrics().watch_runtime(runtime);
         }
-        let endpoints = Arc::new(PeerEndpoints::new(Arc::new(NodeMember::new(node.clone()))));
+        let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
+        let endpoints = Arc::new(endpoints.with_healing(Healing::new(node.clone(), config)));
         let verify_client_san = !config.peer_skip_client_san_verification;
         let listener_config =
             PeerListenerConfig::new(transport.raft().clone(), endpoints, prepared.tls.peers.clone(), verify_client_san);
@@ -94,7 +106,12 @@ impl RunningMember {
         let threads = threads::start(node.clone(), machines, queues, settings.clone());
         tokio::spawn(removal::watch(removal, node.clone(), incarnation));
         background::start(&node, &prepared);
+        tokio::spawn(background::repair::monitor(node.clone(), config.clone(), files, restarts));
+        let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
+            _scrubbing: scrub_interval.map(|interval| threads::scrub::start(node.clone(), &settings, interval)),
+            gate,
+            unconfirmed,
             prepared,
             node,
             threads,
@@ -107,8 +124,17 @@ impl RunningMember {
     }
 
     /// Completes when the member has applied its published name and client URLs, and so all entries before them.
-    pub async fn wait_ready(&self) {
+    ///
+    /// # Errors
+    /// This member is new, but its peers know that its ID has run before.
+    pub async fn wait_ready(&self) -> Result<(), RunError> {
+        if let Some((record, members)) = &self.unconfirmed {
+            self.gate.confirm(&self.node, *members).await?;
+            record.remove()?;
+            self.gate.open(&self.node);
+        }
         self.threads.ready().await;
+        Ok(())
     }
 
     /// Completes when this member was removed from the cluster.

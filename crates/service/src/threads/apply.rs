@@ -60,6 +60,8 @@ pub(super) struct ApplyMachine {
     pub outcome: ApplyOutcome,
     /// The revision of the prefix quotas that were logged last.
     pub logged_quotas: i64,
+    /// An entry depends on damaged data. Nothing more is applied until a restart.
+    pub is_halted: bool,
     pub outputs: Outputs,
 }
 
@@ -83,18 +85,34 @@ impl Machine for ApplyMachine {
 
     fn run_batch(&mut self, commands: &mut Vec<ApplyCommand>) {
         for command in commands.drain(..) {
+            if self.is_halted {
+                continue;
+            }
             if matches!(command, ApplyCommand::Entries(_)) {
                 self.outputs.wait_for_committer();
             }
             match command {
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
-                command => self.run(command).unwrap_or_else(|error| fatal("failed to apply", &error)),
+                command => self.run(command).unwrap_or_else(|error| self.halt(&error)),
             }
         }
     }
 }
 
 impl ApplyMachine {
+    /// A member of a cluster goes on voting, and waits for its repair.
+    fn halt(&mut self, error: &ApplyError) {
+        let node = &self.outputs.node;
+        if !(error.is_damage() && node.notice_damage() && node.has_other_voters()) {
+            fatal("failed to apply", error);
+        }
+        log::error(
+            "stopped applying entries until this member is repaired",
+            &[field("error", error.to_string())],
+        );
+        self.is_halted = true;
+    }
+
     fn run(&mut self, command: ApplyCommand) -> Result<(), ApplyError> {
         let node = self.outputs.node.clone();
         if matches!(command, ApplyCommand::Duty) {

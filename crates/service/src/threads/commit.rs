@@ -111,25 +111,30 @@ impl CommitThread {
     fn send_snapshot(&mut self, mut message: Message) {
         self.commit();
         let to = MemberId(message.to.unwrap_or(0));
-        let failed = |reason: &dyn std::fmt::Display| {
-            let fields = [field("remote-peer-id", to.to_string()), field("error", reason.to_string())];
-            log::warn("failed to send database snapshot", &fields);
-            self.node.raft().send(RaftCommand::Input(Input::SnapshotSent(to, false)));
-        };
-        let outgoing = match Outgoing::take(self.node.backend()) {
-            Ok(outgoing) if outgoing.is_for(to) => outgoing,
-            // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not applied
-            // here yet.
-            Ok(_) => return failed(&"the receiver is not in the membership of the snapshot"),
-            Err(error) => return failed(&error),
-        };
-        let Some(transport) = self.node.transport() else {
-            return failed(&"the peer transport has not started yet");
-        };
-        message.snapshot = Some(outgoing.snapshot().clone());
-        let (writer, image) = peer::image(outgoing.image_size());
-        transport.send_snapshot(message, image);
+        let (node, taken) = (self.node.clone(), Outgoing::take(self.node.backend()));
         spawn("send-snapshot", move || {
+            let prepare = || {
+                let outgoing = taken.map_err(|error| error.to_string())?;
+                // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not
+                // applied here yet.
+                if !outgoing.is_for(to) {
+                    return Err("the receiver is not in the membership of the snapshot".to_owned());
+                }
+                let context = node.verify_copy(|| outgoing.verify()).map_err(|status| status.message)?;
+                let transport = node.transport().ok_or("the peer transport has not started yet")?;
+                Ok((outgoing, context, transport))
+            };
+            let (outgoing, context, transport) = match prepare() {
+                Ok(prepared) => prepared,
+                Err(reason) => {
+                    let fields = [field("remote-peer-id", to.to_string()), field("error", reason)];
+                    log::warn("failed to send database snapshot", &fields);
+                    return node.raft().send(RaftCommand::Input(Input::SnapshotSent(to, false)));
+                }
+            };
+            (message.snapshot, message.context) = (Some(outgoing.snapshot().clone()), Some(context));
+            let (writer, image) = peer::image(outgoing.image_size());
+            transport.send_snapshot(message, image);
             let written = outgoing.write_image(&mut |bytes| {
                 let mut chunks = bytes.chunks(SNAPSHOT_CHUNK_BYTES);
                 chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
@@ -151,6 +156,10 @@ impl CommitThread {
         let commit = || self.committer.commit_with_observer(&mut |stage| times.enter(Some(stage)));
         if let Err(error) = self.node.write_database(self.node.backend().pending_bytes(), commit) {
             fatal("failed to commit the database", &error);
+        }
+        if let Some(error) = self.node.backend().take_checksum_failure() {
+            let message = "failed to write the checksum file; until that succeeds, a restart rebuilds it";
+            log::warn(message, &[field("error", error.to_string())]);
         }
         times.end(self.node.metrics(), &self.database);
     }

@@ -69,7 +69,7 @@ fn activity(node: &Node) -> (u64, u64) {
 /// serving requests.
 pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
     let mut last_activity = activity(node);
-    while let Some(mut compaction) = queue.wait() {
+    'jobs: while let Some(mut compaction) = queue.wait() {
         let started = Instant::now();
         let revision = compaction.job.revision();
         let metrics = node.metrics();
@@ -96,6 +96,11 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                     }
                 }
                 Ok(mvcc::Step::Done(hash)) => break hash,
+                Err(error) if error.is_damage() => {
+                    log::error("failed to compact", &[field("error", error.to_string())]);
+                    node.end_compactions(compaction.count);
+                    continue 'jobs;
+                }
                 Err(error) => fatal("failed to compact", &error),
             }
         };

@@ -13,6 +13,7 @@ mod heartbeats;
 mod log;
 mod raft;
 mod record;
+pub(crate) mod scrub;
 mod timing;
 mod wal_read;
 
@@ -158,6 +159,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         duties: machines.duties,
         outcome: ApplyOutcome::default(),
         logged_quotas: 0,
+        is_halted: false,
         outputs: Outputs {
             node: node.clone(),
             commit,

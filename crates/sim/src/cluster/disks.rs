@@ -127,7 +127,7 @@ impl Cluster {
         let host = self.rng.below(self.hosts.len() as u64) as usize;
         let copy = self.hosts[host].disk.crash(self.rng.next_u64());
         let path = self.hosts[host].config.db_path();
-        if !copy.exists(&path).unwrap_or(false) {
+        if self.options.has_damage || !copy.exists(&path).unwrap_or(false) {
             return;
         }
         // Open it as startup does, which re-creates a file whose creation was interrupted.

@@ -60,6 +60,7 @@ impl fmt::Display for Options {
         };
         write!(out, "operator action: {operation}; ")?;
         match self.fault_every {
+            0 if self.has_gray_faults => writeln!(out, "only gray failures"),
             0 => writeln!(out, "no faults"),
             every => writeln!(out, "at most {} s between faults", every as f64 * 2.0 / 1e6),
         }

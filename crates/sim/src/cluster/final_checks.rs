@@ -17,7 +17,7 @@ impl Cluster {
     pub(super) fn has_recovered(&self) -> bool {
         let running: Vec<&Incarnation> = self.hosts.iter().filter_map(|host| host.incarnation.as_ref()).collect();
         let members = self.hosts.iter().filter(|host| host.is_member).count();
-        if running.len() != members || self.change.is_some() {
+        if running.len() != members || self.change.is_some() || self.damaged.is_some() {
             return false;
         }
         if !self.has_quorum() {

@@ -58,7 +58,7 @@ impl Options {
     fn is_uniform(&self) -> bool {
         let restarts = self.upgrade_from.is_some() || self.operations != Operations::None;
         let delays = self.late_permille + self.long_delay_permille > 0 || self.slow_catch_up || self.loss_percent > 1;
-        self.fault_every == 0 && !self.has_gray_faults && !restarts && !delays
+        self.fault_every == 0 && !self.has_gray_faults && !self.has_damage && !restarts && !delays
     }
 }
 
@@ -131,11 +131,15 @@ impl Cluster {
             TransferCause::Priority => "leadership moved to a higher priority",
             TransferCause::Arbiter => "an arbiter transferred leadership",
             TransferCause::StalledDisk => "a leader with a stalled disk transferred leadership",
+            TransferCause::Damaged => "a quarantined leader transferred leadership",
         });
         if self.options.is_uniform() && !matches!(transfer.cause, TransferCause::Priority | TransferCause::Arbiter) {
             self.fail(format!("m{host} starts {transfer:?}, although all members are alike"));
         }
-        let is_limited = !matches!(transfer.cause, TransferCause::Arbiter | TransferCause::StalledDisk);
+        let is_limited = !matches!(
+            transfer.cause,
+            TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged
+        );
         // The member counts the interval in ticks, of which the first may come early.
         let interval = DELAYS.transfer_interval - Duration::from_micros(self.options.tick);
         let Some(leader) = self.hosts[host].incarnation.as_mut().filter(|_| is_limited) else {

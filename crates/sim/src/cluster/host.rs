@@ -209,16 +209,20 @@ impl Host {
 
     /// Configures this host for a new member that joins a running cluster.
     pub fn join(&mut self, existing: ExistingCluster) {
-        let named = |member: &member::cluster::Member| {
-            let url = member.peer_urls.first().cloned().unwrap_or_default();
-            let own = self.config.peer_urls.contains(&url);
-            (if own { self.config.name.clone() } else { url.clone() }, url)
-        };
-        self.config.initial_cluster = existing.members.iter().map(named).collect();
-        self.config.join_existing = true;
-        self.config.existing = Some(existing);
+        self.config.join(existing);
         self.is_member = true;
         self.is_old = false;
+    }
+
+    /// Restores the original bootstrap flags.
+    pub fn forget_join(&mut self, number: usize, options: &Options) {
+        self.config.initial_cluster = config(number, options).initial_cluster;
+        (self.config.join_existing, self.config.existing) = (false, None);
+    }
+
+    /// Gives a stopped host a disk without pending faults.
+    pub fn replace_disk(&mut self, disk: SimDisk) {
+        (self.disk, self.fails_at, self.is_full) = (disk, None, false);
     }
 
     /// Removes the member permanently and wipes its disk.
@@ -267,6 +271,7 @@ fn config(number: usize, options: &Options) -> Config {
     config.tick = Duration::from_micros(options.tick);
     config.election_ticks = options.election_ticks;
     config.pre_vote = options.pre_vote;
+    config.auto_join = options.has_damage;
     config.catch_up_entries = options.catch_up_entries;
     config.snapshot_count = options.snapshot_count;
     // Low enough that runs with large entries reach this threshold before the entry count.

@@ -56,11 +56,15 @@ pub enum InjectedBug {
     CompactionAnnouncedLate,
     LeasesRunFromElection,
     EmptyRevisionCompared,
+    ChecksumsIgnored,
+    DamagedCopyAccepted,
+    EmptiedMemberVotes,
+    RepairWithoutQuorum,
 }
 
 impl InjectedBug {
     /// Each bug with its name for `--planted` and its description.
-    pub const ALL: [(&str, InjectedBug, &str); 33] = [
+    pub const ALL: [(&str, InjectedBug, &str); 37] = [
         (
             "ack",
             InjectedBug::AckBeforeSync,
@@ -218,7 +222,35 @@ impl InjectedBug {
             InjectedBug::EmptyRevisionCompared,
             "the corruption check compares a compacted revision that had no keys",
         ),
+        (
+            "checksums",
+            InjectedBug::ChecksumsIgnored,
+            "startup trusts a database without its checksums",
+        ),
+        (
+            "copy",
+            InjectedBug::DamagedCopyAccepted,
+            "a repair does not verify the copy that it receives",
+        ),
+        (
+            "emptied",
+            InjectedBug::EmptiedMemberVotes,
+            "a member that has lost its disk starts under its old ID",
+        ),
+        (
+            "repair",
+            InjectedBug::RepairWithoutQuorum,
+            "a member is repaired although no quorum runs without it",
+        ),
     ];
+
+    pub(super) fn needs_damage(self) -> bool {
+        use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};
+        matches!(
+            self,
+            ChecksumsIgnored | DamagedCopyAccepted | EmptiedMemberVotes | RepairWithoutQuorum
+        )
+    }
 
     /// Looks up a bug by its command-line name.
     pub fn from_name(name: &str) -> Option<InjectedBug> {

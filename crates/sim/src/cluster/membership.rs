@@ -84,7 +84,8 @@ impl Cluster {
         }
         let spare = self.hosts.iter().position(|host| !host.is_member);
         // With two voters, one alone may know of a removal, and a fault could lose it before it tells the other.
-        let min_voters = if self.options.fault_every == 0 { 1 } else { 2 };
+        let has_faults = self.options.fault_every > 0 || self.options.has_gray_faults;
+        let min_voters = if has_faults { 2 } else { 1 };
         if let Some(host) = spare.filter(|_| voters.len() <= min_voters || self.rng.one_in(2)) {
             return Some(Change::Add(host, self.rng.one_in(2)));
         }
@@ -213,7 +214,7 @@ impl Cluster {
     }
 }
 
-fn add_request(url: String, is_learner: bool, unix_ms: u64) -> MemberChange {
+pub(super) fn add_request(url: String, is_learner: bool, unix_ms: u64) -> MemberChange {
     let urls = vec![url];
     let id = id::member_id(&urls, "etcd-cluster", Some(unix_ms));
     MemberChange::Add(Member {

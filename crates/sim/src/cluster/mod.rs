@@ -10,7 +10,7 @@
 //! | `run`, `events`, `rng` | the event loop, its queue, and the source of randomness |
 //! | `host`, `incarnation` | a host; the member process on it, with actors in place of threads |
 //! | `network`, `transport`, `peers` | links; Raft messages and snapshots; other peer traffic |
-//! | `faults`, `disks` | fault injection; corruption of data at rest |
+//! | `faults`, `disks`, `damage` | fault injection; corruption of data at rest; its automatic repair |
 //! | `operator`, `membership`, `restore`, `housekeeping` | the operator's actions |
 //! | `injected` | bugs in the driver that the checks must catch |
 //! | `clients`, `generator`, `watchers`, `requests`, `calls` | the workload, and its delivery to members |
@@ -20,6 +20,7 @@
 
 mod calls;
 mod clients;
+mod damage;
 mod disks;
 mod display;
 mod events;

@@ -27,6 +27,10 @@ impl Cluster {
             self.check_crashed_database();
         }
         match self.options.operations {
+            Operations::None if self.options.has_damage => {
+                self.scrub();
+                self.damage_or_promote();
+            }
             Operations::None => {}
             Operations::ChangeMembers => self.change_members(),
             Operations::PutDisksBack if self.faults_ended_at.is_none() && !self.has_rolled_back => {

@@ -40,6 +40,8 @@ pub struct Settings {
     pub long_delays: bool,
     /// Every run has partial and one-way partitions, and links that lose large messages.
     pub gray: bool,
+    /// Members' files are damaged or deleted, and no operator helps.
+    pub damage: bool,
     /// The parts to disable, from [`super::parts::PARTS`].
     pub without: Vec<&'static str>,
 }
@@ -141,6 +143,7 @@ pub struct Options {
     pub weights: Weights,
     /// Single links break, or lose large messages.
     pub has_gray_faults: bool,
+    pub has_damage: bool,
     pub policies: Policies,
     /// How long a member stays down.
     pub down: (Micros, Micros),
@@ -155,7 +158,8 @@ impl Options {
         let mut seeded = SimRng::new(seed ^ 0x6f70_7469_6f6e_7321);
         let rng = &mut seeded;
         let drawn = rng.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7]);
-        let members = settings.members.unwrap_or(drawn);
+        let has_damage = settings.damage || settings.planted.is_some_and(InjectedBug::needs_damage);
+        let members = settings.members.unwrap_or(drawn).max(if has_damage { 3 } else { 0 });
         let delay = rng.pick(&[(50, 800), (500, 5_000), (1_000, 30_000), (1_000, 120_000)]);
         let drawn = rng.between(8, 16) * SECOND;
         let mut options = Options {
@@ -203,6 +207,7 @@ impl Options {
             fault_every: rng.pick(&[0, 500_000, 1_000_000, 2_000_000, 4_000_000]),
             weights: Weights::random(rng),
             has_gray_faults: settings.gray || seed % 4 == 2,
+            has_damage,
             down: rng.pick(&[(10_000, 300_000), (100_000, 3_000_000), (2_000_000, 6_000_000)]),
             policies: Policies::PLAIN,
             operations: Operations::None,
@@ -217,7 +222,12 @@ impl Options {
             Operations::ForceNewCluster,
             Operations::Restore,
         ]);
-        options.set_operations(settings.operations.unwrap_or(drawn));
+        if has_damage {
+            // These would damage a second member, or let an operator help.
+            (options.upgrade_from, options.weights.rot, options.weights.misplaced_write) = (None, 0, 0);
+        } else {
+            options.set_operations(settings.operations.unwrap_or(drawn));
+        }
         if rng.one_in(25) {
             options.held_back = true;
             options.late_permille = options.late_permille.max(5);

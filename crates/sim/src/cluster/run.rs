@@ -61,6 +61,10 @@ pub(super) struct Cluster {
     pub impostor: Option<usize>,
     /// Members whose removal any member has applied.
     pub was_removed: BTreeSet<MemberId>,
+    /// The host whose damage is not repaired yet.
+    pub damaged: Option<usize>,
+    /// Members whose WAL was lost.
+    pub lost_ids: BTreeSet<MemberId>,
     pub joined: u64,
     pub removed: u64,
     pub contradicted: u64,
@@ -118,6 +122,8 @@ impl Cluster {
             has_rolled_back: false,
             impostor: None,
             was_removed: BTreeSet::new(),
+            damaged: None,
+            lost_ids: BTreeSet::new(),
             joined: 0,
             removed: 0,
             contradicted: 0,
@@ -289,6 +295,13 @@ impl Cluster {
             let fault = self.rng.pick(&[world::sim::Fault::PowerCut, world::sim::Fault::Kill]);
             self.hosts[host].crash_within(60, fault, &mut self.rng);
         }
+        if self.damaged == Some(host) {
+            match self.heal_before_start(host) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(stop) => return self.handle_exit(host, &stop),
+            }
+        }
         let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
         let (incarnation, member) = self.hosts[host]
             .incarnation
@@ -307,6 +320,7 @@ impl Cluster {
         }
         self.member_hosts.insert(member, host);
         self.check_replay(host);
+        self.check_intact(host);
         self.schedule(1, Event::Tick(host, incarnation));
         self.with_member(host, None, |running, out| {
             running.begin(out);

@@ -222,6 +222,7 @@ list! {
     elections_total: counter(&["cause"]) = "quorate_elections_total", "The total number of elections whose winner this member learned of.";
     hash_mismatches_total: counter = "quorate_hash_mismatches_total", "The total number of corruption checks in which this member, as the leader, found that members hold different data.";
     leader_priority: gauge = "quorate_leader_priority", "This member's --leader-priority.";
+    last_repair_timestamp_seconds: gauge = "quorate_last_repair_timestamp_seconds", "When this member last replaced its damaged files, in seconds since the Unix epoch; 0 if it never has.";
     leader_transfers_total: counter(&["cause"]) = "quorate_leader_transfers_total", "The total number of leadership transfers that this member started without a command.";
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
@@ -231,8 +232,10 @@ list! {
     prefix_quota_used_keys: gauge(&["prefix"]) = "quorate_prefix_quota_used_keys", "The number of keys under a prefix with a quota.";
     prefix_quotas: gauge = "quorate_prefix_quotas", "The number of prefix quotas that this member has loaded.";
     prefix_quotas_unreadable: gauge = "quorate_prefix_quotas_unreadable", "1 if the key of the prefix quotas is unreadable, so that none is enforced.";
+    quarantined: gauge(&["evidence"]) = "quorate_quarantined", "1 while this member is quarantined because of this evidence of damage: database, wal or hash.";
     redirected_calls_total: counter = "quorate_redirected_calls_total", "The total number of calls and streams that this member sent elsewhere because it was unfit.";
     replication_lag_seconds: float_gauge = "quorate_replication_lag_seconds", "This member has applied every write that was acknowledged more than this many seconds ago. +Inf until it has caught up after startup.";
+    scrubs_total: counter = "quorate_scrubs_total", "The total number of background verifications of the database and the WAL that found no damage.";
     stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes.";
     standby: gauge = "quorate_standby", "1 if this member runs with --standby.";
     step_asides_total: counter(&["cause"]) = "quorate_step_asides_total", "The total number of times that this member became unfit and began to send its clients elsewhere.";

@@ -126,6 +126,11 @@ impl Visit {
         self.stays_since.is_some_and(|since| !is_stalled || now < since + self.stay_timeout)
     }
 
+    /// Valid once the connection has had its GOAWAY.
+    fn has_passed_check(&self) -> bool {
+        self.stays_since.is_none() && (self.has_alternative || self.is_check)
+    }
+
     /// The client did not pass its last check, so its next connection must be checked again.
     fn end_stay(&mut self) {
         self.is_check &= self.stays_since.take().is_none();
@@ -174,24 +179,10 @@ impl Redirector {
 
     /// A connection is about to begin its HTTP/2 handshake.
     pub fn connect(&mut self, now: Duration, connection: Connection) -> Option<Hold> {
-        let is_stalled = self.verdict.is_stalled();
+        let (is_stalled, previous) = (self.verdict.is_stalled(), self.take_previous(now, connection.client));
         let visit = self.visits.entry(connection).or_default();
         visit.opened_at = Some(now);
-        self.expected.retain(|_, (at, _)| now < *at + RECONNECT_TIMEOUT);
-        let (first, last) = (
-            Connection { id: 0, ..connection },
-            Connection {
-                id: u64::MAX,
-                ..connection
-            },
-        );
-        let previous = self
-            .expected
-            .range(first..=last)
-            .max_by_key(|(_, (at, _))| *at)
-            .map(|(previous, _)| *previous);
-        let Some((previous, (drained_at, last))) = previous.and_then(|previous| self.expected.remove_entry(&previous))
-        else {
+        let Some((previous, (drained_at, last))) = previous else {
             // A short-lived client then finishes with the other members, and meets no second unfit one.
             return (is_stalled && self.redirected.contains(&connection.client)).then_some(Hold {
                 delay: CHECK_HOLD,
@@ -205,7 +196,8 @@ impl Redirector {
             return None;
         }
         if is_prompt {
-            (visit.parks, visit.has_alternative) = (last.parks, last.has_alternative || last.is_check);
+            visit.parks = if last.has_served { 0 } else { last.parks };
+            visit.has_alternative = last.has_passed_check();
         }
         // Two checks in a row would keep a busy client in checks forever.
         visit.is_check = !is_prompt || last.refused.is_some() && !last.is_check;
@@ -232,6 +224,18 @@ impl Redirector {
             self.abandoned.insert(first);
         }
         Some(hold)
+    }
+
+    /// Removes the connection that a new one of this client most likely follows.
+    fn take_previous(&mut self, now: Duration, client: u64) -> Option<(Connection, (Duration, Visit))> {
+        self.expected.retain(|_, (at, _)| now < *at + RECONNECT_TIMEOUT);
+        let own = Connection { client, id: 0 }..=Connection { client, id: u64::MAX };
+        // It may follow any of them, so a long hold could hit a client that has no alternative.
+        if self.expected.range(own.clone()).any(|(_, (_, visit))| !visit.has_passed_check()) {
+            self.expected.range_mut(own.clone()).for_each(|(_, (_, visit))| visit.parks = 0);
+        }
+        let previous = *self.expected.range(own).max_by_key(|(_, (at, _))| *at)?.0;
+        self.expected.remove_entry(&previous)
     }
 
     /// Decides on a new call. Nothing of it may have been proposed.

@@ -134,6 +134,40 @@ fn a_parked_client_that_reads_locally_is_released() {
     assert_eq!(redirector.connect(ms(728), connection(4)), None);
 }
 
+/// Holds connection 4 for the second time in a row, from time 628 to 2228.
+fn parked_twice() -> Redirector {
+    let mut redirector = checking(STALLED);
+    for (now, id) in [(202, 3), (628, 4)] {
+        assert!(redirector.expire(ms(now), connection(id - 1)));
+        redirector.connect(ms(now), connection(id));
+    }
+    redirector
+}
+
+/// On a busy host, the retry of a client with one endpoint can miss its check.
+#[test]
+fn holds_do_not_grow_for_a_client_that_reads_locally_and_is_also_refused() {
+    let mut redirector = parked_twice();
+    redirector.serve(connection(4));
+    assert_eq!(redirector.call(ms(2260), connection(4), call(2, 2000)), Decision::Refuse);
+    redirector.connect(ms(2260), connection(5));
+    assert!(redirector.expire(ms(2460), connection(5)));
+    assert_eq!(redirector.connect(ms(2460), connection(6)).map(|hold| hold.delay), Some(ms(400)));
+}
+
+#[test]
+fn a_client_cannot_get_the_long_hold_of_another_with_the_same_address() {
+    for is_parked_first in [false, true] {
+        let mut redirector = parked_twice();
+        let (parked_at, refused_at) = if is_parked_first { (2253, 2254) } else { (2254, 2253) };
+        assert_eq!(redirector.call(ms(refused_at), connection(20), call(2, 2250)), Decision::Refuse);
+        assert!(redirector.expire(ms(parked_at), connection(4)));
+        let mut holds = [5, 21].map(|id| redirector.connect(ms(2255), connection(id)).expect("a hold").delay);
+        holds.sort();
+        assert_eq!(holds, [CHECK_HOLD, ms(400)]);
+    }
+}
+
 #[test]
 fn an_equal_call_is_not_taken_for_a_retry() {
     let mut redirector = checking(STALLED);

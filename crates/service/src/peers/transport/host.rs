@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc};
 use world::DynDisk;
 
 use crate::node::Node;
+use crate::peers::first_contact::Gate;
 use crate::peers::removal::{ReceptionReport, RemovalMonitor};
 use crate::threads::{RaftCommand, step_and_apply_inline};
 
@@ -27,6 +28,7 @@ pub struct MemberHost {
     pub removal: Arc<RemovalMonitor>,
     /// Signals that messages are queued for the replicator.
     pub arrived: Notify,
+    pub(crate) first_contact: Arc<Gate>,
 }
 
 impl MemberHost {
@@ -34,6 +36,9 @@ impl MemberHost {
         if self.node.raft().waiting() >= RECEIVE_QUEUE {
             return Err(Refusal::Full);
         }
+        let Some(message) = self.first_contact.pass(message) else {
+            return Ok(());
+        };
         self.node.raft().enqueue(RaftCommand::Input(Input::FromPeer(Box::new(message))));
         self.arrived.notify_one();
         Ok(())
@@ -102,7 +107,7 @@ impl Host for MemberHost {
     }
 
     fn receive_snapshot<'a>(&'a self, message: &'a Message, image: ImageReader) -> BoxFuture<'a, io::Result<u64>> {
-        let incoming = Incoming::new(message.snapshot.clone().unwrap_or_default());
+        let incoming = Incoming::of(message);
         Box::pin(async move {
             let size = self.save_snapshot(incoming.index().0, image).await?;
             self.verify_snapshot(incoming).await?;

@@ -90,6 +90,8 @@ impl Incarnation {
             return self.step(Input::SnapshotSent(to, false), out);
         };
         message.snapshot = Some(outgoing.snapshot().clone());
+        // Without the digest, as from etcd, an injected bug reaches the checks that it is meant for.
+        message.context = self.injected.is_none().then(|| outgoing.verify()).transpose().map_err(stop)?;
         let mut bytes = Vec::new();
         let mut keep = |chunk: &[u8]| {
             bytes.extend_from_slice(chunk);

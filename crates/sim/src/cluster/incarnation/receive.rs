@@ -18,7 +18,7 @@ impl Incarnation {
     /// Receives a snapshot, and returns whether that succeeded. If `delivered_bytes` is less than the image's size, the
     /// connection breaks there.
     pub fn receive_snapshot(&mut self, image: Image, delivered_bytes: usize, out: &mut Output) -> Result<bool, Stop> {
-        let incoming = Incoming::new(image.message.snapshot.clone().unwrap_or_default());
+        let incoming = Incoming::of(&image.message);
         let is_complete = delivered_bytes >= image.bytes.len();
         let stored = self.store_image(&incoming, &image.bytes[..delivered_bytes.min(image.bytes.len())], is_complete);
         if let Err(error) = stored {

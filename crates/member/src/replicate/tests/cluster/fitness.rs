@@ -26,11 +26,15 @@ pub(super) struct Gray {
     cut: Vec<(usize, usize)>,
     /// Directions that lose entries and path checks.
     narrow: Vec<(usize, usize)>,
+    /// Directions in which a lost packet holds back all Raft messages. Reports pass on the other stream.
+    blocked: Vec<(usize, usize)>,
     /// The latency of each member's syncs, if any.
     sync_time: Vec<Duration>,
     syncing: Vec<(Duration, usize, crate::replicate::LogAck)>,
     /// Path checks fail although the streams work, as in a DNS outage after the prober has lost its connection.
     fails_checks: bool,
+    /// The same, at one member.
+    fails_checks_at: Option<usize>,
     is_idle: bool,
     transfers: Vec<(Duration, TransferCause)>,
     /// Each verdict other than `Fit`, with the member's position.
@@ -39,7 +43,8 @@ pub(super) struct Gray {
 
 impl Gray {
     pub(super) fn loses(&self, from: usize, to: usize, is_large: bool) -> bool {
-        self.cut.contains(&(from, to)) || is_large && self.narrow.contains(&(from, to))
+        let link = &(from, to);
+        self.cut.contains(link) || self.blocked.contains(link) || is_large && self.narrow.contains(link)
     }
 }
 
@@ -75,10 +80,10 @@ impl TestCluster {
         let peers = (0..self.members.len()).filter(|to| *to != at && !self.partitioned[*to] && !self.partitioned[at]);
         match effect {
             Effect::Report(report) => {
-                let peers = peers.filter(|to| !self.gray.loses(at, *to, false));
+                let peers = peers.filter(|to| !self.gray.cut.contains(&(at, *to)));
                 inputs.extend(peers.map(|to| (to, Input::Report(id(at), report.clone()))));
             }
-            Effect::CheckPaths if self.gray.fails_checks => {}
+            Effect::CheckPaths if self.gray.fails_checks || self.gray.fails_checks_at == Some(at) => {}
             Effect::CheckPaths => {
                 let peers = peers.filter(|to| !self.gray.loses(at, *to, true) && !self.gray.loses(*to, at, true));
                 inputs.extend(peers.map(|to| (at, Input::PathChecked(id(to), self.members[to].health.is_some()))));
@@ -220,6 +225,25 @@ fn a_leader_that_cannot_replicate_is_replaced_and_stays_unfit_without_clients() 
     }
 }
 
+/// A lost forwarded write blocks its stream. Each stream that replaces it carries responses until the next such write.
+#[test]
+fn a_leader_that_receives_no_large_message_is_replaced_however_often_it_commits() {
+    for (replacements, phase) in [1, 2, 9].into_iter().flat_map(|count| (0..10).map(move |phase| (count, phase))) {
+        let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+        cluster.run(phase * SECOND / 10);
+        cluster.gray.narrow = vec![(1, 0), (2, 0)];
+        for stream in 0..6 {
+            cluster.gray.blocked = cluster.gray.narrow.clone();
+            cluster.run(SECOND * 65 / 100);
+            cluster.gray.blocked.retain(|_| stream >= replacements);
+            cluster.run(SECOND / 10);
+        }
+        assert!(cluster.verdicts()[0].is_stalled(), "{replacements} replacements, phase {phase}");
+        assert_eq!(cluster.causes(), [TransferCause::CannotReplicate]);
+        assert_ne!(cluster.leader(), 0);
+    }
+}
+
 #[test]
 fn a_failed_path_check_alone_causes_nothing() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
@@ -344,7 +368,10 @@ fn a_member_of_unknown_status_triggers_nothing() {
     // The preferred member would cut off the unknown one.
     let mut preferred = TestCluster::with_fitness(&[DEFAULT, with_priority(100), None]);
     preferred.gray.cut = vec![(1, 2), (2, 1)];
-    for mut cluster in [cut, slow, preferred] {
+    // The members that report are no quorum, and their path checks fail while everything commits.
+    let mut outnumbered = TestCluster::with_fitness(&[DEFAULT, DEFAULT, None, None, None]);
+    outnumbered.gray.fails_checks_at = Some(0);
+    for mut cluster in [cut, slow, preferred, outnumbered] {
         cluster.run(700 * SECOND);
         cluster.assert_no_action();
     }

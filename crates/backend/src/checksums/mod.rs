@@ -1,0 +1,185 @@
+//! Checksums of the database's content, which bbolt's format lacks: one per revision, and one for all small buckets.
+//!
+//! A commit computes them from the values in memory. Views compare what they read from the file with them. The first
+//! difference is kept for [`crate::Backend::damage`].
+
+mod file;
+mod startup;
+mod table;
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use crate::{BackendError, Bucket, ReadView, RevisionKey};
+
+pub(crate) use file::{Journal, Sums};
+pub use file::{Unusable, remove as remove_checksums};
+pub(crate) use startup::Startup;
+pub(crate) use table::{Entries, Entry, Position};
+
+/// Turns checksums on. They take effect with [`crate::Backend::read_keys`].
+#[derive(Clone, Debug)]
+pub struct Checksums {
+    /// The file that keeps them across restarts.
+    pub path: PathBuf,
+    /// A checksum of the part of a `key` bucket value from which the caller builds its index. Startup goes on if only
+    /// the rest is damaged.
+    pub header: fn(&[u8]) -> u32,
+}
+
+/// A summary of a database's content, by which its receiver can verify a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digest(pub [u8; 16]);
+
+impl Digest {
+    fn of(records: u64, small: u64) -> Digest {
+        Digest((u128::from(small) << 64 | u128::from(records)).to_le_bytes())
+    }
+}
+
+/// The checksums that a view compares its reads with.
+#[derive(Clone)]
+pub(crate) struct Checks {
+    pub sums: Sums,
+    pub header: fn(&[u8]) -> u32,
+    pub damage: Arc<OnceLock<String>>,
+}
+
+fn record_sum(key: &[u8], value: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(key), value)
+}
+
+/// These are added up, so that a commit can update the total without reading whole buckets.
+pub(crate) fn small_sum(bucket: Bucket, key: &[u8], value: &[u8]) -> u64 {
+    let key = record_sum(bucket.name(), key);
+    u64::from(key) << 32 | u64::from(crc32c::crc32c_append(key, value))
+}
+
+fn sum_small_buckets(base: &bolt::ReadTx) -> Result<u64, BackendError> {
+    let mut sum = 0_u64;
+    for bucket in Bucket::ALL.into_iter().filter(|bucket| *bucket != Bucket::Key) {
+        let Some(mut cursor) = base.bucket(bucket.name())?.map(|found| found.cursor()) else {
+            continue;
+        };
+        while let Some((key, value)) = cursor.next()? {
+            sum = sum.wrapping_add(small_sum(bucket, key, value));
+        }
+    }
+    Ok(sum)
+}
+
+const SMALL_BUCKETS_DIFFER: &str = "the stored members, leases, users or other metadata do not match their checksum";
+
+fn describe(position: Position, problem: &str) -> String {
+    let revision = position.key().revision;
+    format!("revision {}_{} {problem}", revision.main, revision.sub)
+}
+
+impl Entry {
+    pub(crate) fn of(at: RevisionKey, value: &[u8], header: fn(&[u8]) -> u32) -> Entry {
+        Entry {
+            position: Position::of(at),
+            record: at.with_bytes(|key| record_sum(key, value)),
+            header: header(value),
+        }
+    }
+}
+
+impl Checks {
+    pub fn fail(&self, problem: impl ToString) -> BackendError {
+        let problem = problem.to_string();
+        self.damage.get_or_init(|| problem.clone());
+        BackendError::Damaged(problem)
+    }
+
+    /// Compares the record that the file has at a place with the one that belongs there. If `tolerates_values`, damage
+    /// beyond the header is only recorded.
+    pub fn compare(
+        &self,
+        expected: Option<&Entry>,
+        found: Option<bolt::Element<'_>>,
+        tolerates_values: bool,
+    ) -> Result<(), BackendError> {
+        let (entry, (key, value)) = match (expected, found) {
+            (None, None) => return Ok(()),
+            (Some(entry), Some(found)) => (entry, found),
+            (Some(entry), None) => return Err(self.fail(describe(entry.position, "is missing"))),
+            (None, Some(_)) => return Err(self.fail("a revision is stored that was never written")),
+        };
+        if record_sum(key, value) == entry.record {
+            return Ok(());
+        }
+        let error = self.fail(describe(entry.position, "does not match its checksum"));
+        let is_in_place = entry.position.key().with_bytes(|expected| expected == key);
+        if tolerates_values && is_in_place && (self.header)(value) == entry.header {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }
+}
+
+impl ReadView {
+    /// Verifies the pages and the checksums of this view's base commit, and returns the digest of its content. It reads
+    /// the whole database.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn verify(&self) -> Result<Digest, BackendError> {
+        let view = self.committed();
+        if let Some(fault) = view.base().check().faults.first() {
+            return Err(view.damaged(BackendError::Damaged(fault.to_string())));
+        }
+        let mut records = 0_u64;
+        let is_checked = view.checks().is_some();
+        view.scan(Bucket::Key, &[], &[], &mut |key, value| {
+            if !is_checked {
+                records += u64::from(record_sum(key, value));
+            }
+            ControlFlow::Continue(())
+        })?;
+        if let Some(checks) = view.checks() {
+            records = checks.sums.table.entries().map(|entry| u64::from(entry.record)).sum();
+        }
+        Ok(Digest::of(records, view.verify_small_buckets()?))
+    }
+
+    /// Verifies about `bytes` of the base commit's revisions, starting at `from`. Returns where to continue, or `None`
+    /// at the end.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn scrub(&self, from: RevisionKey, bytes: usize) -> Result<Option<RevisionKey>, BackendError> {
+        /// What a record costs beyond its value, in bytes that could be verified in the same time.
+        const RECORD_COST: usize = 256;
+        let view = self.committed();
+        let (keys, mut left, mut result) = (view.keys()?, bytes, Ok(None));
+        from.with_bytes(|from| {
+            view.scan(Bucket::Key, from, &[], &mut |key, value| {
+                let at = RevisionKey::parse(key).unwrap_or_default();
+                // A scan does not use the keys of branch pages, and a lookup does.
+                result = if left == 0 { Ok(Some(at)) } else { keys.get(at).map(|_| None) };
+                left = left.saturating_sub(value.len() + RECORD_COST);
+                if matches!(result, Ok(None)) {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            })
+        })?;
+        result
+    }
+
+    /// Verifies the base commit's buckets other than `key`, and returns their checksum.
+    ///
+    /// # Errors
+    /// They are damaged.
+    pub fn verify_small_buckets(&self) -> Result<u64, BackendError> {
+        let sum = sum_small_buckets(self.base()).map_err(|error| self.damaged(error))?;
+        match self.checks() {
+            Some(checks) if checks.sums.small != sum => Err(checks.fail(SMALL_BUCKETS_DIFFER)),
+            _ => Ok(sum),
+        }
+    }
+}

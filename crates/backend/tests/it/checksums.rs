@@ -1,0 +1,161 @@
+//! With checksums, no damage to the database is read as data, and no state of the checksum file is taken for damage.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use api::{RaftIndex, Revision, Term};
+use backend::{Backend, BackendError, Batch, Bucket, Checksums, Committer, Options, RevisionKey, Unusable};
+use world::Disk;
+use world::sim::{EIO, Fate, Fault, SimDisk};
+
+const DB: &str = "/db";
+const SUMS: &str = "/checksums";
+const REVISIONS: i64 = 40;
+
+fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
+    let options = Options {
+        initial_map: 1 << 20,
+        page_size: Some(1024),
+        checksums: has_checksums.then(|| Checksums {
+            path: SUMS.into(),
+            header: |value| value.first().copied().map_or(0, u32::from),
+        }),
+        ..Options::default()
+    };
+    let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options)?;
+    backend.read_keys(&backend.view(), &mut |_, _| {})?;
+    Ok((backend, committer))
+}
+
+fn open(disk: &SimDisk) -> (Backend, Committer) {
+    open_with(disk, true).expect("opens")
+}
+
+fn at(revision: i64) -> RevisionKey {
+    RevisionKey::put(Revision::new(revision, 0))
+}
+
+/// Writes one revision and one lease, and compacts every third revision.
+fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Result<(), BackendError> {
+    let mut batch = Batch::new();
+    batch.put_revision(at(revision), format!("value {revision:050}").into());
+    batch.delete_revisions([at(revision - 2)].into_iter().filter(|_| revision % 3 == 0).collect());
+    batch.put(Bucket::Lease, vec![revision as u8 % 4], revision.to_string());
+    batch.set_consistent_index(RaftIndex(revision as u64), Term(1));
+    backend.append(batch);
+    committer.commit().map(drop)
+}
+
+fn filled() -> SimDisk {
+    let disk = SimDisk::new();
+    let mut opened = open(&disk);
+    (1..=REVISIONS).for_each(|revision| write(&mut opened, revision).unwrap());
+    copy(&disk)
+}
+
+fn copy(disk: &SimDisk) -> SimDisk {
+    disk.crash_with(&mut |_| Fate::Kept)
+}
+
+fn scanned(backend: &Backend) -> Result<Vec<Vec<u8>>, BackendError> {
+    let mut values = Vec::new();
+    backend.view().scan(Bucket::Key, &[], &[], &mut |key, value| {
+        values.push([key, value].concat());
+        ControlFlow::Continue(())
+    })?;
+    Ok(values)
+}
+
+#[test]
+fn no_flipped_bit_is_read_as_data() {
+    let intact = filled();
+    let (reference, _) = open(&copy(&intact));
+    let (records, digest) = (scanned(&reference).unwrap(), reference.view().verify().unwrap());
+    let (mut while_running, mut at_startup) = (0, 0);
+    // A damaged meta page only brings the previous commit back.
+    for offset in (2048..reference.size()).step_by(3) {
+        let disk = copy(&intact);
+        let (backend, committer) = open(&disk);
+        disk.flip_bits(Path::new(DB), offset, 1 << (offset % 8));
+        let view = backend.view();
+        for revision in 1..=REVISIONS {
+            let expected = reference.view().get_revision(at(revision)).unwrap();
+            assert!(
+                view.get_revision(at(revision)).ok().is_none_or(|found| found == expected),
+                "byte {offset}"
+            );
+        }
+        assert!(scanned(&backend).ok().is_none_or(|found| found == records), "byte {offset}");
+        assert!(view.verify().ok().is_none_or(|found| found == digest), "byte {offset}");
+        while_running += usize::from(backend.damage().is_some());
+        drop((view, backend, committer));
+        match open_with(&disk, true) {
+            Ok((backend, _)) if backend.damage().is_none() => {
+                assert_eq!(backend.view().hash().unwrap(), reference.view().hash().unwrap(), "byte {offset}");
+                assert_eq!(backend.consistent_index(), reference.consistent_index(), "byte {offset}");
+            }
+            _ => at_startup += 1,
+        }
+    }
+    assert!(while_running > 500 && at_startup > 500, "{while_running} {at_startup}");
+}
+
+#[test]
+fn a_damaged_checksum_file_is_rebuilt() {
+    let intact = filled();
+    for offset in (0..intact.read_file(Path::new(SUMS)).unwrap().len() as u64).step_by(7) {
+        let disk = copy(&intact);
+        disk.flip_bits(Path::new(SUMS), offset, 4);
+        let rebuilt = |(backend, _): (Backend, Committer)| (backend.rebuilt_checksums().is_some(), backend.damage());
+        assert_eq!(rebuilt(open(&disk)), (true, None), "byte {offset}");
+        assert_eq!(rebuilt(open(&disk)), (false, None), "byte {offset}");
+    }
+    intact.remove_file(Path::new(SUMS)).unwrap();
+    assert_eq!(open(&intact).0.rebuilt_checksums(), Some(Unusable::Missing));
+}
+
+#[test]
+fn a_commit_by_another_program_makes_the_file_stale() {
+    let disk = filled();
+    write(&mut open_with(&disk, false).unwrap(), REVISIONS + 1).unwrap();
+    let (backend, _) = open(&disk);
+    assert_eq!((backend.rebuilt_checksums(), backend.damage()), (Some(Unusable::Stale), None));
+}
+
+#[test]
+fn the_file_survives_a_kill_and_no_crash_looks_like_damage() {
+    for (call, fault) in (1..40).flat_map(|call| [Fault::Kill, Fault::PowerCut, Fault::Errno(EIO)].map(|it| (call, it)))
+    {
+        let disk = filled();
+        let mut opened = open(&disk);
+        disk.fault_at(disk.calls() + call, fault);
+        let _ = (1..4)
+            .try_for_each(|step| write(&mut opened, REVISIONS + step).and_then(|()| opened.1.reclaim(4).map(drop)));
+        let disk = if fault == Fault::PowerCut { disk.crash(call) } else { disk.kill() };
+        disk.clear_faults();
+        let (backend, _) = open(&disk);
+        assert!(
+            backend.view().verify().is_ok() && backend.damage().is_none(),
+            "{fault:?} in call {call}"
+        );
+        assert!(fault != Fault::Kill || backend.rebuilt_checksums().is_none(), "call {call}");
+    }
+}
+
+#[test]
+fn the_file_stays_short() {
+    let disk = SimDisk::new();
+    let (backend, mut committer) = open(&disk);
+    for round in 0..30 {
+        let keys: Vec<RevisionKey> = (1..=5000).map(|n| at(round * 5000 + n)).collect();
+        let mut batch = Batch::new();
+        keys.iter().for_each(|key| batch.put_revision(*key, "v".into()));
+        batch.delete_revisions(keys[1..].to_vec());
+        backend.append(batch);
+        committer.commit().unwrap();
+    }
+    drop((backend, committer));
+    assert!(disk.read_file(Path::new(SUMS)).unwrap().len() < 2 << 20);
+    let (backend, _) = open(&disk);
+    assert_eq!((backend.rebuilt_checksums(), scanned(&backend).unwrap().len()), (None, 30));
+}

@@ -1,0 +1,76 @@
+//! Which startup errors mean that stored data is damaged, and what the operator can do then.
+
+use backend::BackendError;
+use mvcc::MvccError;
+use wal::{SnapError, WalError};
+use world::DynDisk;
+
+use super::{Config, OpenError, lost};
+use crate::cluster::LoadError;
+use crate::repair::{Evidence, Quarantine};
+use crate::replicate::StartError;
+
+/// It covers both layouts, because a damaged directory cannot be trusted to tell whether there are other members.
+pub(super) const NEXT_STEP: &str = "while the other members have a quorum, move this member's data aside and \
+    replace it (etcdctl member replace); restoring it alone would make it diverge. If it is the only member, or the \
+    quorum is lost for good, stop all members, then run etcdutl recover, or restore all of them from one snapshot or \
+    backup";
+
+impl OpenError {
+    /// The next step, if the error shows damaged data. The texts of `Refused` and `Lost` include their own.
+    pub fn advice(&self) -> Option<&'static str> {
+        self.evidence().filter(|_| !matches!(self, OpenError::Lost(..))).map(|_| NEXT_STEP)
+    }
+
+    /// What is damaged, if the error shows that anything is.
+    pub fn evidence(&self) -> Option<Evidence> {
+        match self {
+            OpenError::Wal(
+                WalError::Disk { .. }
+                | WalError::Poisoned { .. }
+                | WalError::Locked { .. }
+                | WalError::AlreadyExists { .. }
+                | WalError::NameTaken { .. },
+            )
+            | OpenError::Snap(SnapError::Disk { .. }) => None,
+            OpenError::Wal(_) | OpenError::Snap(_) | OpenError::Replicate(StartError::CommitBeyondLog { .. }) => {
+                Some(Evidence::Wal)
+            }
+            OpenError::Backend(error)
+            | OpenError::Membership(LoadError::Backend(error))
+            | OpenError::Store(MvccError::Backend(error)) => is_damaged_database(error).then_some(Evidence::Database),
+            OpenError::Membership(_) | OpenError::Store(_) => Some(Evidence::Database),
+            OpenError::Lost(evidence, _) => Some(*evidence),
+            OpenError::Replicate(_)
+            | OpenError::Disk { .. }
+            | OpenError::DatabaseLocked(_)
+            | OpenError::Others(..)
+            | OpenError::Refused(_) => None,
+        }
+    }
+}
+
+/// A WAL that was given up must not be used again, even if what is left of it can be read.
+pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+    match config.repair_files(disk).quarantine().map_err(config.disk_error())? {
+        Some(Quarantine {
+            evidence: Evidence::Wal,
+            detail,
+        }) => lost(
+            Evidence::Wal,
+            format!("this member's WAL was found damaged ({detail}). Next step: {NEXT_STEP}"),
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn is_damaged_database(error: &BackendError) -> bool {
+    match error {
+        BackendError::Open(error) => !matches!(error, backend::OpenError::Locked | backend::OpenError::Disk { .. }),
+        BackendError::Page(_)
+        | BackendError::Damaged(_)
+        | BackendError::MissingBucket(_)
+        | BackendError::Schema { .. } => true,
+        _ => false,
+    }
+}

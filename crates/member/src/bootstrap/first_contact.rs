@@ -1,0 +1,111 @@
+//! Keeps an initial member out of Raft until its peers confirm that its ID has not run before.
+//!
+//! An emptied member that starts with its original flags derives its old ID. If no peer is up to say so, it must ask
+//! again when one appears: its vote could otherwise elect a member that lacks acknowledged writes.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+
+use api::{ClusterId, MemberId};
+use world::{DynDisk, OpenMode};
+
+use super::initial::{check_not_bootstrapped, check_still_member};
+use super::{Config, ExistingCluster, OpenError};
+
+/// The file that exists from the creation of an initial member's WAL until the confirmation.
+#[derive(Clone)]
+pub struct Unconfirmed {
+    disk: DynDisk,
+    path: PathBuf,
+    wal_dir: PathBuf,
+}
+
+impl Unconfirmed {
+    pub fn new(disk: &DynDisk, config: &Config) -> Unconfirmed {
+        Unconfirmed {
+            disk: disk.clone(),
+            path: config.member_dir().join("unconfirmed"),
+            wal_dir: config.wal_dir(),
+        }
+    }
+
+    /// # Errors
+    /// From the disk, as for all methods.
+    pub fn exists(&self) -> io::Result<bool> {
+        self.disk.exists(&self.path)
+    }
+
+    pub(super) fn create(&self) -> io::Result<()> {
+        self.disk.open(&self.path, OpenMode::CreateIfMissing(0o600))?;
+        self.disk.sync_name(&self.path)
+    }
+
+    /// The member may take part in Raft after this.
+    pub fn remove(&self) -> io::Result<()> {
+        if self.exists()? {
+            self.disk.remove_file(&self.path)?;
+            self.disk.sync_name(&self.path)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes what a stopped member has written without a confirmation. That is only derived from its flags.
+    pub fn discard_data(&self) -> io::Result<()> {
+        if !self.exists()? {
+            return Ok(());
+        }
+        let segments = wal::segments(&self.disk, &self.wal_dir).map_err(io::Error::other)?;
+        let files = ["checksums", "snap/db"].map(|name| self.path.with_file_name(name));
+        for path in files
+            .into_iter()
+            .chain(segments.iter().map(|name| self.wal_dir.join(name.to_string())))
+        {
+            if self.disk.exists(&path)? {
+                self.disk.remove_file(&path)?;
+                self.disk.sync_name(&path)?;
+            }
+        }
+        self.remove()
+    }
+}
+
+/// Collects the peers' confirmations.
+#[derive(Debug)]
+pub struct FirstContact {
+    local: MemberId,
+    cluster: ClusterId,
+    /// With fewer peers, this member is in no quorum anyway.
+    needed: usize,
+    confirmed: BTreeSet<MemberId>,
+}
+
+impl FirstContact {
+    pub fn new(local: MemberId, cluster: ClusterId, members: usize) -> FirstContact {
+        FirstContact {
+            local,
+            cluster,
+            needed: members / 2,
+            confirmed: BTreeSet::new(),
+        }
+    }
+
+    /// Takes the membership that a peer reports.
+    ///
+    /// # Errors
+    /// This ID has run before, or was removed.
+    pub fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
+        if reported.cluster_id == self.cluster {
+            check_not_bootstrapped(reported, self.local)?;
+            check_still_member(reported, self.local, self.cluster)?;
+            // A peer that does not list this member has applied too little to know.
+            self.confirmed
+                .extend(reported.members.iter().any(|member| member.id() == self.local).then_some(peer));
+        }
+        Ok(())
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.confirmed.len() >= self.needed
+    }
+}

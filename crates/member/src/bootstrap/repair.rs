@@ -1,0 +1,126 @@
+//! Replaces a stopped member's damaged database with another member's. The member keeps its ID and its WAL.
+
+use std::time::Duration;
+
+use api::pb::raftpb::{ConfChange, EntryType, HardState};
+use api::{ClusterId, MemberId};
+use prost::Message;
+use wal::{WalBatch, snap, v2store};
+use world::DynDisk;
+
+use super::wal_scan::WalScan;
+use super::{Config, OpenError, Opened, database, refuse};
+use crate::cluster::MemberChange;
+use crate::repair::{Evidence, Files, Quarantine};
+use crate::snapshot::Incoming;
+
+/// What a member knows without its database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub member: MemberId,
+    pub cluster: ClusterId,
+    /// Where other members have been, according to the newest `.snap` file and the WAL.
+    pub peer_urls: Vec<String>,
+}
+
+/// The quarantine in which a member starts. That of a member without peers ends once its database passes all checks.
+///
+/// # Errors
+/// From the disk.
+pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Quarantine>> {
+    let (recorded, evidence) = (files.quarantine()?, Evidence::Database);
+    if let Some(detail) = member.backend.damage() {
+        return Ok(Some(Quarantine { evidence, detail }));
+    }
+    let is_verified = member.members_at_commit == 1 && member.backend.rebuilt_checksums().is_none();
+    if is_verified && recorded.as_ref().is_some_and(|recorded| recorded.evidence == evidence) {
+        return files.release().map(|()| None);
+    }
+    Ok(recorded)
+}
+
+/// Reads the member's identity from its WAL.
+///
+/// # Errors
+/// The WAL is unusable too.
+pub fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> {
+    let scan = WalScan::read(disk, config, false)?;
+    let path = config.snap_dir().join(snap::file_name(scan.snapshot.term(), scan.snapshot.index()));
+    let log = scan.open(disk, config)?;
+    let (member, cluster) = super::ids_of(&log)?;
+    let stored = snap::read(disk, &path)
+        .ok()
+        .and_then(|snapshot| v2store::decode(&snapshot.data?).ok());
+    let mut members: Vec<_> = stored
+        .into_iter()
+        .flat_map(|stored| stored.members)
+        .map(|m| (m.id, m.peer_urls))
+        .collect();
+    for entry in log.entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange) {
+        let change = ConfChange::decode(entry.data.clone().unwrap_or_default()).ok();
+        match change.and_then(|change| MemberChange::read(&change).ok()) {
+            Some(MemberChange::Add(added) | MemberChange::Update(added)) => members.push((added.id, added.peer_urls)),
+            _ => continue,
+        }
+    }
+    let others = members.into_iter().filter(|(id, _)| *id != member.0);
+    let peer_urls = others.flat_map(|(_, urls)| urls).collect();
+    Ok(Identity {
+        member,
+        cluster,
+        peer_urls,
+    })
+}
+
+/// Verifies the received database of `image`, moves the damaged one aside, and puts the received one in its place. The
+/// donor must have taken the image after this member stopped. `now` is the time since the Unix epoch.
+///
+/// # Errors
+/// The image is invalid, or a disk operation failed. The repair can be repeated.
+pub fn install(
+    disk: &DynDisk,
+    config: &Config,
+    image: &Incoming,
+    quarantine: &Quarantine,
+    now: Duration,
+) -> Result<(), OpenError> {
+    let (file, files) = (database::file(disk, config), config.repair_files(disk));
+    let (index, term) = (image.index().0, image.term().0);
+    let unusable = |reason: &dyn std::fmt::Display| {
+        let _ = disk.remove_file(&file.received(index));
+        refuse(format!("the copy of the database at index {index} cannot be used: {reason}"))
+    };
+    if let Err(error) = image.check(&file) {
+        return unusable(&error);
+    }
+    let scan = WalScan::read(disk, config, false)?;
+    let start = (scan.snapshot.index(), scan.snapshot.term());
+    let mut log = scan.open(disk, config)?;
+    let positions = log.entries.iter().map(|entry| (entry.index(), entry.term()));
+    let is_in_wal = positions.chain([start]).any(|position| position == (index, term));
+    if !is_in_wal && index <= log.hard_state.commit() {
+        return unusable(&"it contradicts the committed entries of this member's WAL");
+    }
+    let failed = config.disk_error();
+    files.record(quarantine, now).map_err(failed)?;
+    files.set_database_aside().map_err(failed)?;
+    // As in Raft: a WAL that has the image's last entry stays whole, because the later ones may be acknowledged. Any
+    // other holds no committed entry beyond the image.
+    if !is_in_wal {
+        let is_later_term = term > log.hard_state.term();
+        let hard_state = HardState {
+            term: Some(term.max(log.hard_state.term())),
+            vote: if is_later_term { Some(0) } else { log.hard_state.vote },
+            commit: Some(index),
+        };
+        let batch = WalBatch {
+            entries: &[],
+            hard_state: Some(&hard_state),
+        };
+        let saved = image.save(disk, &config.snap_dir(), &mut log.wal, &batch, &mut |_| {});
+        saved.map_err(|error| OpenError::Refused(error.to_string()))?;
+    }
+    log.wal.close()?;
+    file.take_received(index).map_err(failed)?;
+    files.finish_repair().map_err(failed)
+}

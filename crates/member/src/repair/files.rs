@@ -1,0 +1,205 @@
+//! The quarantine file, and the directories to which damaged files move (`docs/internals/data-directory.md#quarantine`).
+//!
+//! A repair records the quarantine, moves files aside, puts new ones in place, and then renames the quarantine file to
+//! `damaged/repaired`. Until that rename, a restart repeats it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use world::{DynDisk, OpenMode};
+
+use super::{Evidence, Quarantine};
+
+const VERSION: u32 = 1;
+const ASIDE: &str = "damaged";
+const MAX_RECORD_BYTES: u64 = 64 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    evidence: String,
+    detail: String,
+    unix_seconds: u64,
+}
+
+/// The files of one member that concern its repair.
+#[derive(Clone)]
+pub struct Files {
+    disk: DynDisk,
+    member_dir: PathBuf,
+    wal_dir: PathBuf,
+}
+
+impl Files {
+    pub fn new(disk: &DynDisk, member_dir: &Path, wal_dir: &Path) -> Files {
+        Files {
+            disk: disk.clone(),
+            member_dir: member_dir.to_owned(),
+            wal_dir: wal_dir.to_owned(),
+        }
+    }
+
+    /// Exists while the member is quarantined.
+    pub fn quarantine_path(&self) -> PathBuf {
+        self.member_dir.join("quarantine")
+    }
+
+    /// Holds the files of the last repair.
+    pub fn aside_dir(&self) -> PathBuf {
+        self.member_dir.join(ASIDE)
+    }
+
+    fn repaired_path(&self) -> PathBuf {
+        self.aside_dir().join("repaired")
+    }
+
+    /// `Some(None)` if the file exists, but is not a record of this version.
+    fn read(&self, path: &Path) -> io::Result<Option<Option<Record>>> {
+        if !self.disk.exists(path)? {
+            return Ok(None);
+        }
+        let file = self.disk.open(path, OpenMode::Read)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_RECORD_BYTES) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(Some(
+            serde_json::from_slice(&bytes)
+                .ok()
+                .filter(|record: &Record| record.version == VERSION),
+        ))
+    }
+
+    /// The recorded quarantine. An invalid record counts as one that only an operator can end.
+    ///
+    /// # Errors
+    /// From the disk, as for all methods.
+    pub fn quarantine(&self) -> io::Result<Option<Quarantine>> {
+        let parse = |Record { evidence, detail, .. }| {
+            let evidence = Evidence::ALL.into_iter().find(|known| known.name() == evidence)?;
+            Some(Quarantine { evidence, detail })
+        };
+        let invalid = || Quarantine {
+            evidence: Evidence::Hash,
+            detail: "the quarantine file is invalid".to_owned(),
+        };
+        Ok(self
+            .read(&self.quarantine_path())?
+            .map(|record| record.and_then(parse).unwrap_or_else(invalid)))
+    }
+
+    /// Durably records a quarantine. `now` is the time since the Unix epoch.
+    pub fn record(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
+        let record = Record {
+            version: VERSION,
+            evidence: quarantine.evidence.name().to_owned(),
+            detail: quarantine.detail.clone(),
+            unix_seconds: now.as_secs(),
+        };
+        let temporary = self.quarantine_path().with_extension("tmp");
+        let file = self.disk.open(&temporary, OpenMode::CreateIfMissing(0o600))?;
+        file.set_len(0)?;
+        file.write_at((serde_json::to_string(&record)? + "\n").as_bytes(), 0)?;
+        file.sync_data()?;
+        self.rename(&temporary, &self.quarantine_path())
+    }
+
+    /// Ends the quarantine without a repair.
+    pub fn release(&self) -> io::Result<()> {
+        self.disk.remove_file(&self.quarantine_path())?;
+        self.disk.sync_dir(&self.member_dir)
+    }
+
+    /// The time of the last repair, since the Unix epoch. An invalid record counts as one of `now`.
+    pub fn last_repair(&self, now: Duration) -> io::Result<Option<Duration>> {
+        let time = |record: Option<Record>| record.map_or(now, |record| Duration::from_secs(record.unix_seconds));
+        Ok(self.read(&self.repaired_path())?.map(time))
+    }
+
+    /// Moves the database and its checksums aside.
+    pub(crate) fn set_database_aside(&self) -> io::Result<()> {
+        self.make_room()?;
+        self.move_aside(&self.member_dir.join("checksums"), &self.aside_dir())?;
+        self.move_aside(&self.member_dir.join("snap/db"), &self.aside_dir())
+    }
+
+    /// Moves all data aside, after the cluster has replaced this member, and ends the quarantine.
+    pub fn set_everything_aside(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
+        // Keeps a part of the WAL from being taken for the whole.
+        self.record(quarantine, now)?;
+        self.make_room()?;
+        if self.disk.exists(&self.wal_dir)? {
+            // It may be another file system, and may hold other files.
+            for entry in self.disk.list(&self.wal_dir)? {
+                if entry.name.ends_with(".wal") || entry.name.ends_with(".wal.broken") {
+                    self.move_segment_aside(&entry.name)?;
+                }
+            }
+        }
+        for name in ["checksums", "backup.json", "snap"] {
+            self.move_aside(&self.member_dir.join(name), &self.aside_dir())?;
+        }
+        self.finish_repair()
+    }
+
+    pub(crate) fn finish_repair(&self) -> io::Result<()> {
+        self.rename(&self.quarantine_path(), &self.repaired_path())
+    }
+
+    /// Deletes the files of an earlier, completed repair. Its record goes last.
+    fn make_room(&self) -> io::Result<()> {
+        let (aside, repaired) = (self.aside_dir(), self.repaired_path());
+        if self.disk.exists(&repaired)? {
+            let segments = self.wal_dir.join(ASIDE);
+            if self.disk.exists(&segments)? {
+                self.disk.remove_dir_all(&segments)?;
+                self.disk.sync_dir(&self.wal_dir)?;
+            }
+            for entry in self.disk.list(&aside)?.iter().filter(|entry| aside.join(&entry.name) != repaired) {
+                self.remove(&aside.join(&entry.name))?;
+            }
+            self.disk.sync_dir(&aside)?;
+            self.remove(&repaired)?;
+        }
+        self.create_dir(&aside)
+    }
+
+    /// The WAL directory can outlive the record of an earlier repair, and still hold its segments.
+    fn move_segment_aside(&self, name: &str) -> io::Result<()> {
+        let mut target = self.wal_dir.join(ASIDE).join(name);
+        self.create_dir(&self.wal_dir.join(ASIDE))?;
+        while self.disk.exists(&target)? {
+            target.as_mut_os_string().push(".later");
+        }
+        self.rename(&self.wal_dir.join(name), &target)
+    }
+
+    /// If an interrupted repair has already moved a file of this name, the one at `path` is a later substitute.
+    fn move_aside(&self, path: &Path, dir: &Path) -> io::Result<()> {
+        let target = dir.join(path.file_name().unwrap_or_default());
+        if !self.disk.exists(path)? {
+            Ok(())
+        } else if self.disk.exists(&target)? {
+            self.remove(path)
+        } else {
+            self.create_dir(dir)?;
+            self.rename(path, &target)
+        }
+    }
+
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.create_dir_all(dir, 0o700)?;
+        self.disk.sync_name(dir)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(from, to)?;
+        self.disk.sync_name(to)?;
+        self.disk.sync_name(from)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove_file(path).or_else(|_| self.disk.remove_dir_all(path))?;
+        self.disk.sync_name(path)
+    }
+}

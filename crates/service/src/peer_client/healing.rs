@@ -1,0 +1,129 @@
+//! The requests of a damaged or empty member (`docs/internals/peer-protocol.md#repair-and-automatic-joins`).
+
+use std::time::Duration;
+
+use api::ClusterId;
+use api::pb::raftpb;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{HeaderName, StatusCode};
+use member::cluster::Member;
+use member::repair::PeerState;
+use net::fetch::{Call, CallError};
+use prost::Message;
+
+use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
+
+pub const REPAIR_PATH: &str = "/members/repair";
+pub const IMAGE_PATH: &str = "/members/repair/image";
+pub const JOIN_PATH: &str = "/members/join";
+pub const PROMOTE_PATH: &str = "/members/join/promote";
+/// In each response of a process that waits to join. The value identifies the process.
+pub const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
+/// In those responses too, if the process has no data.
+pub const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
+
+/// A request about one member of the cluster.
+#[derive(Clone, PartialEq, Message)]
+pub struct MemberRequest {
+    #[prost(fixed64, tag = "1")]
+    pub member: u64,
+    /// For a part of an image: [`Offer::token`], and the offset.
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
+
+/// A verified image that a donor holds ready.
+#[derive(Clone, PartialEq, Message)]
+pub struct Offer {
+    #[prost(fixed64, tag = "1")]
+    pub token: u64,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    /// The MsgSnap that would precede the image.
+    #[prost(message, required, tag = "3")]
+    pub message: raftpb::Message,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct JoinRequest {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, repeated, tag = "2")]
+    pub peer_urls: Vec<String>,
+    /// The value of [`APPLICANT`] at those URLs.
+    #[prost(string, tag = "3")]
+    pub applicant: String,
+}
+
+impl Peers {
+    /// Posts to one of the paths above. The error of a refusal is its text.
+    pub(crate) async fn post_healing(
+        &self,
+        url: &str,
+        (cluster, path): (ClusterId, &str),
+        request: &impl Message,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let mut call = Call::post(path, PROTOBUF, request.encode_to_vec());
+        call.headers.extend(cluster_header(cluster));
+        let response = self.request(url, &call, timeout).await?;
+        match response.status {
+            StatusCode::OK => Ok(response.body),
+            StatusCode::NOT_FOUND => Err(CallError::Answer(format!("{url} runs etcd or an earlier release"))),
+            _ => Err(CallError::Answer(format!("{url}: {}", response.text()))),
+        }
+    }
+
+    /// A header of the response that a waiting process gives to any request.
+    pub(crate) async fn waiting_header(&self, url: &str, name: HeaderName, timeout: Duration) -> Option<String> {
+        let response = self.request(url, &Call::get("/members"), timeout).await.ok()?;
+        Some(response.headers.get(name)?.to_str().ok()?.to_owned())
+    }
+
+    /// The longest membership that a member of `cluster` reports at one of these URLs. One that is starting knows less.
+    pub(crate) async fn find_members(&self, urls: &[String], cluster: ClusterId, timeout: Duration) -> Vec<Member> {
+        let responses = join_all(urls.iter().map(|url| self.members(url, timeout))).await;
+        let ours = responses.into_iter().flatten().filter(|remote| remote.id == cluster);
+        ours.map(|RemoteCluster { members, .. }| members)
+            .max_by_key(Vec::len)
+            .unwrap_or_default()
+    }
+
+    /// Probes the voters other than `local`.
+    pub(crate) async fn survey(
+        &self,
+        members: Vec<Member>,
+        (cluster, local): (ClusterId, api::MemberId),
+        timeout: Duration,
+    ) -> Vec<(Member, PeerState)> {
+        let probe = async |member: Member| {
+            let urls = member.peer_urls.iter().filter(|_| !member.is_learner && member.id() != local);
+            let states = join_all(urls.map(|url| self.state_at(url, cluster, timeout))).await;
+            let state = states.into_iter().find(|state| *state != PeerState::Absent);
+            (member, state.unwrap_or(PeerState::Absent))
+        };
+        join_all(members.into_iter().map(probe)).await
+    }
+
+    async fn state_at(&self, url: &str, cluster: ClusterId, timeout: Duration) -> PeerState {
+        let mut call = Call::get(REPAIR_PATH);
+        call.headers = cluster_header(cluster);
+        match self.request(url, &call, timeout).await.map(|response| response.status) {
+            Ok(StatusCode::OK) => PeerState::Donor,
+            // etcd responds to this only after a linearizable read.
+            Ok(StatusCode::NOT_FOUND) => {
+                let response = self.request(url, &Call::get("/downgrade/enabled"), timeout).await;
+                let id = cluster.to_string();
+                let is_working = response.is_ok_and(|response| {
+                    let is_ours = response.headers.get(super::CLUSTER_ID).is_some_and(|found| *found == id);
+                    response.status == StatusCode::OK && is_ours
+                });
+                if is_working { PeerState::Working } else { PeerState::Absent }
+            }
+            _ => PeerState::Absent,
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The peer endpoints for a damaged or empty member: a verified copy of the database, and automatic joins.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::{MemberId, Status};
+use bytes::Bytes;
+use config::Config;
+use gateway::{Body, response};
+use http::{Method, Request, Response, StatusCode};
+use member::cluster::{Member, id};
+use member::join::{Admissions, Admit};
+use member::snapshot::Outgoing;
+use parking_lot::Mutex;
+use prost::Message;
+use telemetry::log::{self, field};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::endpoints::{members_json, read_body};
+use crate::node::Node;
+use crate::peer_client::CLUSTER_ID;
+use crate::peer_client::healing::{
+    APPLICANT, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, Offer, PROMOTE_PATH, REPAIR_PATH,
+};
+use crate::queues::Client;
+
+const MAX_REQUEST_BYTES: usize = 64 << 10;
+/// A part of an image. At a round trip of 10 ms, that allows 400 MB/s.
+const PART_BYTES: u64 = 4 << 20;
+/// An image that is not read for this long is released, because it keeps pages from being reused.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The image that one member is fetching.
+struct Loan {
+    token: u64,
+    image: Arc<Outgoing>,
+    read_at: Instant,
+    _only_one: OwnedSemaphorePermit,
+}
+
+pub(crate) struct Healing {
+    node: Arc<Node>,
+    /// The feature gate `SelfRepair`.
+    donates: bool,
+    admits: bool,
+    loans: Arc<Semaphore>,
+    loan: Arc<Mutex<Option<Loan>>>,
+    /// Held during an admission, so that applicants take turns.
+    admissions: tokio::sync::Mutex<Admissions>,
+}
+
+fn text(status: Status) -> String {
+    status.message.into_owned()
+}
+
+impl Healing {
+    pub fn new(node: Arc<Node>, config: &Config) -> Healing {
+        Healing {
+            node,
+            donates: config.feature_gates.is_on("SelfRepair"),
+            admits: config.auto_join,
+            loans: Arc::new(Semaphore::new(1)),
+            loan: Arc::default(),
+            admissions: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub fn serves(&self, path: &str) -> bool {
+        self.donates && [REPAIR_PATH, IMAGE_PATH].contains(&path) || [JOIN_PATH, PROMOTE_PATH].contains(&path)
+    }
+
+    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        if head
+            .headers
+            .get(CLUSTER_ID)
+            .is_none_or(|id| *id != self.node.cluster_id().to_string())
+        {
+            return response::error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+        }
+        let body = match read_body(body, MAX_REQUEST_BYTES).await {
+            Ok(body) => body,
+            Err(rejection) => return rejection,
+        };
+        let result = match (head.method, head.uri.path()) {
+            (Method::GET, REPAIR_PATH) => self.check_working().await.map(|()| Bytes::new()),
+            (Method::POST, REPAIR_PATH) => self.offer(body).await,
+            (Method::POST, IMAGE_PATH) => self.read_part(body).await,
+            (Method::POST, _) if !self.admits => Err("this member runs without --auto-join".to_owned()),
+            (Method::POST, JOIN_PATH) => self.admit(body).await,
+            (Method::POST, _) => self.promote(body).await,
+            _ => return response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
+        };
+        match result {
+            Ok(body) => response::ok("application/octet-stream", Body::full(body)),
+            Err(reason) => response::error(StatusCode::CONFLICT, &reason),
+        }
+    }
+
+    fn decode(&self, body: Bytes) -> Result<MemberRequest, String> {
+        let request = MemberRequest::decode(body).map_err(|error| error.to_string())?;
+        let id = MemberId(request.member);
+        self.node
+            .cluster()
+            .member(id)
+            .map(|_| request)
+            .ok_or_else(|| format!("{id} is not a member"))
+    }
+
+    async fn check_working(&self) -> Result<(), String> {
+        if self.node.notice_damage() {
+            return Err("this member is quarantined".to_owned());
+        }
+        self.node.read_index().await.map_err(text)
+    }
+
+    /// The read index comes after the other member has stopped, so the image has all that it knew to be committed.
+    async fn offer(&self, body: Bytes) -> Result<Bytes, String> {
+        let busy = |_| "another member is being repaired".to_owned();
+        let _only_one = self.loans.clone().try_acquire_owned().map_err(busy)?;
+        self.check_working().await?;
+        let receiver = MemberId(self.decode(body)?.member);
+        self.node.commit().await.map_err(text)?;
+        let image = Arc::new(Outgoing::take(self.node.backend()).map_err(|error| error.to_string())?);
+        let (node, verified) = (self.node.clone(), image.clone());
+        let verify = move || node.verify_copy(|| verified.verify());
+        let context = self.node.pools().scans.run(Client::Itself, verify).await.flatten().map_err(text)?;
+        let mut offer = Offer {
+            token: self.node.ids().next(),
+            size: image.image_size(),
+            ..Offer::default()
+        };
+        (offer.message.snapshot, offer.message.context) = (Some(image.snapshot().clone()), Some(context));
+        let fields = [field("remote-peer-id", receiver.to_string()), field("bytes", offer.size)];
+        log::info("sending a copy of the database to a damaged member", &fields);
+        let (token, read_at) = (offer.token, Instant::now());
+        *self.loan.lock() = Some(Loan {
+            token,
+            image,
+            read_at,
+            _only_one,
+        });
+        let loan = self.loan.clone();
+        tokio::spawn(async move {
+            while loan.lock().as_ref().is_some_and(|loan| loan.token == token) {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                loan.lock().take_if(|loan| loan.read_at.elapsed() > IDLE_TIMEOUT);
+            }
+        });
+        Ok(offer.encode_to_vec().into())
+    }
+
+    /// A request for the end of the image releases it.
+    async fn read_part(&self, body: Bytes) -> Result<Bytes, String> {
+        let MemberRequest { token, offset, .. } = self.decode(body)?;
+        let image = {
+            let mut current = self.loan.lock();
+            let loan = current.as_mut().filter(|loan| loan.token == token).ok_or("the copy was released")?;
+            loan.read_at = Instant::now();
+            if offset >= loan.image.image_size() {
+                *current = None;
+                return Ok(Bytes::new());
+            }
+            loan.image.clone()
+        };
+        let read = move || {
+            let mut part = vec![0; PART_BYTES.min(image.image_size() - offset) as usize];
+            image.read_image(offset, &mut part).map(|()| part.into())
+        };
+        let part = self.node.pools().reads.run(Client::Itself, read).await.map_err(text)?;
+        part.map_err(|error| error.to_string())
+    }
+
+    /// Returns the membership, once that has an unstarted member at the applicant's URLs.
+    async fn admit(&self, body: Bytes) -> Result<Bytes, String> {
+        let node = &self.node;
+        let request = JoinRequest::decode(body).map_err(|error| error.to_string())?;
+        let mut admissions = self.admissions.try_lock().map_err(|_| "another member is being admitted")?;
+        if !node.leads() {
+            return Err("this member is not the leader".to_owned());
+        }
+        if request.name.is_empty() || request.peer_urls.is_empty() {
+            return Err("the request lacks a name or a peer URL".to_owned());
+        }
+        // Otherwise a process with a copy of a member's flags could remove that member.
+        for url in &request.peer_urls {
+            if node.peers().waiting_header(url, APPLICANT, CALLBACK_TIMEOUT).await.as_ref() != Some(&request.applicant)
+            {
+                return Err(format!("the leader does not reach this process at {url}"));
+            }
+        }
+        let applicant = Member {
+            name: request.name,
+            peer_urls: request.peer_urls,
+            ..Member::default()
+        };
+        let log = |message, id: MemberId| {
+            let urls = field("peer-urls", applicant.peer_urls.clone());
+            log::warn(message, &[field("member-id", id.to_string()), field("name", &applicant.name), urls]);
+        };
+        loop {
+            node.read_index().await.map_err(text)?;
+            let members = node.cluster().members();
+            match admissions.next(&applicant, &members, node.max_learners(), node.now())? {
+                Admit::Done => return Ok(members_json(&members)),
+                Admit::Remove(former) => {
+                    node.remove_member(former).await.map_err(text)?;
+                    admissions.removed(&applicant, node.now());
+                    log("removed a member that has lost its data and asks to join again", former);
+                }
+                Admit::AddLearner => {
+                    let id = id::member_id(&applicant.peer_urls, "", Some(node.ids().next()));
+                    let learner = Member {
+                        id: id.0,
+                        peer_urls: applicant.peer_urls.clone(),
+                        is_learner: true,
+                        ..Member::default()
+                    };
+                    node.add_member(learner).await.map_err(text)?;
+                    log("added a learner that asks to join", id);
+                }
+            }
+        }
+    }
+
+    async fn promote(&self, body: Bytes) -> Result<Bytes, String> {
+        let id = MemberId(self.decode(body)?.member);
+        self.node.promote_locally(id).await.map_err(text)?;
+        log::info(
+            "promoted a learner that has joined automatically",
+            &[field("member-id", id.to_string())],
+        );
+        Ok(Bytes::new())
+    }
+}

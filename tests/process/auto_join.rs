@@ -1,0 +1,159 @@
+//! `--auto-join`: members that keep one configuration while they form a cluster, join it, or lose their data.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use api::pb::etcdserverpb as pb;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+
+use testkit::certificates::TestCa;
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_LIST, configure, flags, named_spec};
+use testkit::member::MemberSpec;
+use testkit::requests::http;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
+
+/// Member `index` lists the first `listed[index]` members. None is running yet.
+fn configured(dir: &Path, listed: &[usize], extra: &[(&'static str, String)]) -> Cluster {
+    let mut specs: Vec<MemberSpec> = (0..listed.len()).map(|index| named_spec(dir, index)).collect();
+    let entry = |(index, spec): (usize, &MemberSpec)| format!("m{index}=http://127.0.0.1:{}", spec.peer_port);
+    let entries: Vec<String> = specs.iter().enumerate().map(entry).collect();
+    for (index, spec) in specs.iter_mut().enumerate() {
+        let mut flags = flags(index, spec, "http", &entries[..listed[index]].join(","), "new");
+        flags.extend(["auto-join", "auto-join-insecure"].map(|name| (name, "true".to_owned())));
+        flags.extend_from_slice(extra);
+        configure(spec, dir, index, &flags, ConfigStyle::Equals);
+    }
+    Cluster {
+        members: specs.iter().map(|_| None).collect(),
+        specs,
+        tls: None,
+    }
+}
+
+/// Waits until the cluster consists of `count` started voters, none of them `former`.
+async fn wait_for_voters(cluster: &Cluster, count: usize, former: u64) {
+    let check = async || {
+        let list: pb::MemberListResponse = cluster.call(0, MEMBER_LIST, &pb::MemberListRequest::default()).await;
+        let is_voter =
+            |member: &pb::Member| !member.is_learner && !member.client_ur_ls.is_empty() && member.id != former;
+        let is_complete = list.members.len() == count && list.members.iter().all(is_voter);
+        ensure(is_complete, "").map_err(|_| format!("{:?}", list.members))
+    };
+    until(check, || cluster.log(count - 1)).await;
+}
+
+async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
+    wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_that_loses_its_disk_or_its_wal_returns_under_a_new_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [("auto-join", "true")];
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let mut cluster = Cluster::start_with(dir.path(), Some(ca), &flags);
+    cluster.put(0, "first key", "value").await;
+    wait_for_voters(&cluster, 3, 0).await;
+    let former = cluster.status(2).await.header.unwrap().member_id;
+    cluster.kill(2);
+    fs::remove_dir_all(&cluster.specs[2].data).unwrap();
+    cluster.restart(2);
+    wait_for_voters(&cluster, 3, former).await;
+    assert_eq!(cluster.get(2, "first key", false).await.as_deref(), Some("value"));
+
+    cluster.kill(1);
+    cluster.specs[1].arguments.as_mut().unwrap().push("--scrub-interval=1s".to_owned());
+    cluster.restart(1);
+    let former = cluster.status(1).await.header.unwrap().member_id;
+    let wal = cluster.specs[1].data.join("member/wal");
+    let name = "0000000000000000-0000000000000000.wal";
+    let at = fs::read(wal.join(name))
+        .unwrap()
+        .windows(9)
+        .position(|window| window == b"first key")
+        .unwrap();
+    fs::File::options()
+        .write(true)
+        .open(wal.join(name))
+        .unwrap()
+        .write_all_at(b"F", at as u64)
+        .unwrap();
+    wait_for_voters(&cluster, 3, former).await;
+    assert_eq!(cluster.get(1, "first key", false).await.as_deref(), Some("value"));
+    assert!(wal.join("damaged").join(name).exists());
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_cluster_grows_from_one_member_to_three() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = configured(dir.path(), &[1, 3, 3], &[]);
+    cluster.restart(0);
+    cluster.put(0, "key", "value").await;
+    (1..3).for_each(|index| cluster.restart(index));
+    wait_for_voters(&cluster, 3, 0).await;
+    assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn two_empty_members_of_three_wait_and_stay_live() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &[]);
+    let metrics = format!("127.0.0.1:{}", MemberSpec::new(dir.path()).client_port);
+    cluster.specs[0]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push(format!("--listen-metrics-urls=http://{metrics}"));
+    (0..2).for_each(|index| cluster.restart(index));
+    wait_for_line(&cluster, 0, "these members may have data: m2").await;
+    assert!(http(&metrics, "GET /livez HTTP/1.1").unwrap().contains("200 OK"));
+    assert!(
+        http(&metrics, "GET /readyz HTTP/1.1")
+            .unwrap()
+            .contains("waiting to join a cluster")
+    );
+    assert!(!cluster.specs[0].data.join("member").exists());
+
+    cluster.restart(2);
+    wait_for_voters(&cluster, 3, 0).await;
+    cluster.put(2, "key", "value").await;
+    for index in 0..2 {
+        cluster.kill(index);
+        fs::remove_dir_all(&cluster.specs[index].data).unwrap();
+        fs::remove_file(&cluster.specs[index].log).unwrap();
+    }
+    (0..2).for_each(|index| cluster.restart(index));
+    for index in 0..2 {
+        wait_for_line(&cluster, index, "no leader admits this member").await;
+        assert!(!cluster.specs[index].data.join("member").exists());
+    }
+    assert_eq!(cluster.get(2, "key", true).await.as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn no_empty_cluster_forms_beside_a_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    fs::create_dir(&backup).unwrap();
+    let mut cluster = configured(dir.path(), &[1], &[("backup-to", format!("file://{}", backup.display()))]);
+    cluster.restart(0);
+    cluster.put(0, "key", "value").await;
+    let has_history = || fs::read_dir(&backup).unwrap().flatten().any(|entry| entry.path().is_dir());
+    until(async || ensure(has_history(), "no history"), || cluster.log(0)).await;
+    cluster.members[0].take().unwrap().terminate();
+    fs::remove_dir_all(&cluster.specs[0].data).unwrap();
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "etcdutl snapshot restore file://").await;
+}
+
+#[test]
+fn auto_join_needs_peer_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = MemberSpec::new(dir.path()).with(&["--auto-join"]).spawn();
+    assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
+    assert!(member.log_text().contains("--auto-join-insecure"), "{}", member.log_text());
+}

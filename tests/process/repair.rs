@@ -1,0 +1,248 @@
+//! A member whose database is damaged: what it serves, and how it repairs itself.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use api::pb::etcdserverpb as pb;
+use pb::compare::{CompareTarget, TargetUnion};
+
+use testkit::cluster::{Cluster, PUT, RANGE};
+use testkit::member::MemberSpec;
+use testkit::requests::http;
+use testkit::wait::{ensure, until, wait_for_log};
+
+const DATA_LOSS: &str = "Code(15)";
+const REPAIRED: &str = "repaired this member's database";
+
+fn database(spec: &MemberSpec) -> PathBuf {
+    spec.data.join("member/snap/db")
+}
+
+/// Changes `replicas=3` to `replicas=7` in the database file, once it is there.
+async fn damage(spec: &MemberSpec) {
+    let find = async || {
+        let bytes = fs::read(database(spec)).unwrap_or_default();
+        let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"replicas=3")).collect();
+        ensure(!places.is_empty(), "the value is not in the file").map(|()| places)
+    };
+    let places = until(find, String::new).await;
+    let file = fs::File::options().write(true).open(database(spec)).unwrap();
+    places.iter().for_each(|at| file.write_all_at(b"7", *at as u64 + 9).unwrap());
+}
+
+/// A value that has its own page, which no commit moves while the test damages it.
+fn setting() -> String {
+    format!("{}replicas=3", " ".repeat(9000))
+}
+
+/// Writes the setting, and waits until every member reads it from its file.
+async fn write_setting(cluster: &Cluster) {
+    cluster.put(cluster.running()[0], "setting", &setting()).await;
+    for index in cluster.running() {
+        cluster.put(index, "other", "intact").await;
+        let defragment = pb::DefragmentRequest::default();
+        let _: pb::DefragmentResponse = cluster.call(index, "/etcdserverpb.Maintenance/Defragment", &defragment).await;
+    }
+}
+
+fn stop(cluster: &mut Cluster, index: usize) {
+    cluster.members[index].take().unwrap().terminate();
+}
+
+async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, String> {
+    let request = pb::RangeRequest {
+        key: "setting".into(),
+        serializable: true,
+        ..pb::RangeRequest::default()
+    };
+    let response: pb::RangeResponse = cluster.try_call(index, RANGE, &request).await?;
+    Ok(response.kvs[0].value == setting())
+}
+
+async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str) {
+    let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
+    let has_line = async || ensure(http(&address, "GET /metrics HTTP/1.1").unwrap_or_default().contains(line), line);
+    until(has_line, || cluster.log(index)).await;
+}
+
+async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
+    wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
+}
+
+fn compare_setting() -> pb::TxnRequest {
+    let compare = pb::Compare {
+        target: CompareTarget::Value as i32,
+        key: "setting".into(),
+        target_union: Some(TargetUnion::Value(setting().into())),
+        ..pb::Compare::default()
+    };
+    let put = pb::PutRequest {
+        key: "compared".into(),
+        value: "equal".into(),
+        ..pb::PutRequest::default()
+    };
+    let request = Some(pb::request_op::Request::RequestPut(put));
+    pb::TxnRequest {
+        compare: vec![compare],
+        success: vec![pb::RequestOp { request }],
+        failure: Vec::new(),
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_leader_repairs_itself_once_a_day() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    let leader = cluster.leader().await;
+    let id = cluster.status(leader).await.header.unwrap().member_id;
+    damage(&cluster.specs[leader]).await;
+    assert_ne!(read_setting(&cluster, leader).await, Ok(false));
+    wait_for_line(&cluster, leader, REPAIRED).await;
+    assert_eq!(cluster.get(leader, "setting", false).await, Some(setting()));
+    assert_eq!(cluster.status(leader).await.header.unwrap().member_id, id);
+    let member = cluster.specs[leader].data.join("member");
+    assert!(member.join("damaged/db").exists() && !member.join("quarantine").exists());
+
+    stop(&mut cluster, leader);
+    damage(&cluster.specs[leader]).await;
+    cluster.restart(leader);
+    wait_for_line(&cluster, leader, "already repaired in the last 24 hours").await;
+    wait_for_metric(&cluster, leader, "quorate_quarantined{evidence=\"database\"} 1").await;
+    wait_for_metric(&cluster, leader, "quorate_unfit{cause=\"damaged\"} 1").await;
+    assert!(read_setting(&cluster, leader).await.unwrap_err().contains("quarantined"));
+
+    fs::remove_dir_all(member.join("damaged")).unwrap();
+    wait_for_log(cluster.members[leader].as_ref().unwrap(), REPAIRED, 2).await;
+    assert_eq!(cluster.get(leader, "setting", false).await, Some(setting()));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_that_cannot_evaluate_a_transaction_stops_applying_and_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    damage(&cluster.specs[2]).await;
+    let _: pb::TxnResponse = cluster.call(0, "/etcdserverpb.KV/Txn", &compare_setting()).await;
+    wait_for_line(&cluster, 2, "stopped applying entries").await;
+    assert_eq!(cluster.get(2, "compared", false).await.as_deref(), Some("equal"));
+    cluster.wait_for_convergence().await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_database_that_cannot_be_opened_or_is_deleted_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[("snapshot-count", "5"), ("scrub-interval", "100ms")]);
+    write_setting(&cluster).await;
+    stop(&mut cluster, 2);
+    for number in 0..20 {
+        cluster.put(0, "missed", &number.to_string()).await;
+    }
+    fs::File::options()
+        .write(true)
+        .open(database(&cluster.specs[2]))
+        .unwrap()
+        .set_len(9000)
+        .unwrap();
+    cluster.restart(2);
+    assert_eq!(cluster.get(2, "missed", false).await.as_deref(), Some("19"));
+
+    fs::remove_file(database(&cluster.specs[1])).unwrap();
+    wait_for_line(&cluster, 1, REPAIRED).await;
+    cluster.wait_for_convergence().await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn two_damaged_members_of_three_replace_nothing_and_keep_voting() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    (1..3).for_each(|index| stop(&mut cluster, index));
+    for index in 1..3 {
+        damage(&cluster.specs[index]).await;
+        cluster.restart(index);
+    }
+    cluster.put(0, "later", "written").await;
+    for index in 1..3 {
+        wait_for_line(&cluster, index, "too few of the other members work").await;
+        wait_for_metric(&cluster, index, "quorate_quarantined{evidence=\"database\"} 1").await;
+        assert!(!cluster.specs[index].data.join("member/damaged").exists());
+    }
+    assert_eq!(cluster.get(0, "setting", false).await, Some(setting()));
+}
+
+#[tokio::test]
+async fn a_difference_in_the_hash_alone_quarantines_a_member_across_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    for index in 0..3 {
+        wait_for_metric(&cluster, index, "etcd_cluster_version{cluster_version=\"3.7\"} 1").await;
+    }
+    stop(&mut cluster, 2);
+    damage(&cluster.specs[2]).await;
+    fs::remove_file(cluster.specs[2].data.join("member/checksums")).unwrap();
+    for starts in 1..3 {
+        cluster.restart(2);
+        wait_for_log(cluster.members[2].as_ref().unwrap(), "they can be the wrong ones", starts).await;
+        wait_for_metric(&cluster, 2, "quorate_quarantined{evidence=\"hash\"} 1").await;
+        assert!(
+            read_setting(&cluster, 2)
+                .await
+                .unwrap_err()
+                .contains("differs from that of the other members")
+        );
+        stop(&mut cluster, 2);
+    }
+    assert!(!cluster.log(2).contains(REPAIRED));
+}
+
+fn lone_member(dir: &Path) -> Cluster {
+    let spec = MemberSpec::new(dir);
+    Cluster {
+        members: vec![Some(spec.start())],
+        specs: vec![spec],
+        tls: None,
+    }
+}
+
+#[tokio::test]
+async fn a_lone_member_refuses_the_damaged_key_until_it_is_overwritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = lone_member(dir.path());
+    write_setting(&cluster).await;
+    stop(&mut cluster, 0);
+    damage(&cluster.specs[0]).await;
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "other", false).await.as_deref(), Some("intact"));
+    let refusal = read_setting(&cluster, 0).await.unwrap_err();
+    assert!(
+        refusal.contains(DATA_LOSS) && refusal.contains("does not match its checksum"),
+        "{refusal}"
+    );
+    let compared: Result<pb::TxnResponse, _> = cluster.try_call(0, "/etcdserverpb.KV/Txn", &compare_setting()).await;
+    assert!(compared.unwrap_err().contains(DATA_LOSS));
+
+    let overwrite = pb::PutRequest {
+        key: "setting".into(),
+        value: setting().into(),
+        prev_kv: true,
+        ..pb::PutRequest::default()
+    };
+    let overwritten: Result<pb::PutResponse, _> = cluster.try_call(0, PUT, &overwrite).await;
+    assert!(overwritten.unwrap_err().contains("the write was applied"));
+    assert_eq!(read_setting(&cluster, 0).await, Ok(true));
+    let compaction = pb::CompactionRequest {
+        revision: cluster.status(0).await.header.unwrap().revision,
+        physical: true,
+    };
+    let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compaction).await;
+    stop(&mut cluster, 0);
+    cluster.restart(0);
+    wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 0").await;
+    assert!(!cluster.specs[0].data.join("member/quarantine").exists());
+}
