@@ -149,6 +149,23 @@ groups:
           summary: "{{ $labels.instance }} found that the members of {{ $labels.job }} hold different data"
           action: "Compare the members with etcdctl endpoint hashkv --cluster, and replace the one that differs."
           runbook_url: "docs/runbooks.md#etcdhashmismatch"
+      - alert: EtcdMemberQuarantined
+        # An automatic repair ends the quarantine sooner.
+        expr: quorate_quarantined == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is quarantined for corrupt data (evidence: {{ $labels.evidence }}), and has not repaired itself"
+          action: "Search its log for \"repair\" to see the reason. If the evidence is a hash, decide which data is correct before you replace a member."
+          runbook_url: "docs/runbooks.md#etcdmemberquarantined"
+      - alert: EtcdMemberRepaired
+        # The timestamp is 0 if the member was never repaired.
+        expr: time() - (quorate_last_repair_timestamp_seconds > 0) < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} replaced its corrupt files {{ $value | humanizeDuration }} ago"
+          action: "Check the host's disk and memory. The member does not repair itself twice within 24 hours."
+          runbook_url: "docs/runbooks.md#etcdmemberrepaired"
       - alert: EtcdPrefixQuotaNearlyFull
         expr: >-
           max by (job, prefix) (quorate_prefix_quota_used_bytes / quorate_prefix_quota_limit_bytes) >= 0.8

@@ -28,6 +28,8 @@ tests:
       - {series: 'quorate_replication_lag_seconds{job="etcd", instance="s"}', values: "0.3x100 90x2 0.3x136"}
       # A member is unfit for a moment.
       - {series: 'quorate_unfit{job="etcd", instance="a", cause="slow-disk"}', values: "0x100 1x2 0x136"}
+      - {series: 'quorate_quarantined{job="etcd", instance="a", evidence="database"}', values: "0x240"}
+      - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="a"}', values: "0x240"}
       # An upgrade that takes an hour.
       - {series: 'etcd_server_version{job="etcd", instance="a", server_version="3.7.4"}', values: "1x240"}
       - {series: 'etcd_server_version{job="etcd", instance="b", server_version="3.6.0"}', values: "1x60"}
@@ -100,6 +102,8 @@ tests:
       - {series: 'quorate_prefix_quotas_unreadable{job="etcd", instance="b"}', values: "1x240"}
       - {series: 'quorate_audit_dropped_records_total{job="etcd", instance="a"}', values: "0+1x240"}
       - {series: 'quorate_hash_mismatches_total{job="etcd", instance="a"}', values: "0+1x240"}
+      - {series: 'quorate_quarantined{job="etcd", instance="b", evidence="database"}', values: "1x240"}
+      - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="b"}', values: "0x60 3600x179"}
       - {series: 'os_fd_used{job="etcd", instance="a"}', values: "900x240"}
       - {series: 'os_fd_limit{job="etcd", instance="a"}', values: "1024x240"}
     promql_expr_test:
@@ -120,6 +124,8 @@ tests:
           - {labels: '{alertname="EtcdLeaderChangesOften"}', value: 1}
           - {labels: '{alertname="EtcdLearnerForgotten"}', value: 1}
           - {labels: '{alertname="EtcdMemberDown"}', value: 1}
+          - {labels: '{alertname="EtcdMemberQuarantined"}', value: 1}
+          - {labels: '{alertname="EtcdMemberRepaired"}', value: 1}
           - {labels: '{alertname="EtcdMemberUnfit"}', value: 1}
           - {labels: '{alertname="EtcdNoLeader"}', value: 1}
           - {labels: '{alertname="EtcdPeerDisconnected"}', value: 1}
@@ -175,3 +181,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="EtcdMemberUnfit", instance="a"}', value: 1}
           - {labels: '{alertname="EtcdNoLeader", instance="b"}', value: 1}
+
+  - name: quarantine and repair
+    interval: 1m
+    input_series:
+      # An automatic repair only warns, and for one day.
+      - {series: 'quorate_quarantined{job="etcd", instance="a", evidence="database"}', values: "0 1x2 0x1500"}
+      - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="a"}', values: "0x3 240x1500"}
+      # This member stays quarantined.
+      - {series: 'quorate_quarantined{job="etcd", instance="b", evidence="hash"}', values: "1x1500"}
+      - {series: 'quorate_last_repair_timestamp_seconds{job="etcd", instance="b"}', values: "0x1500"}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (max_over_time(ALERTS{alertstate="firing"}[1h]))'
+        eval_time: 1h
+        exp_samples:
+          - {labels: '{alertname="EtcdMemberQuarantined", instance="b"}', value: 1}
+          - {labels: '{alertname="EtcdMemberRepaired", instance="a"}', value: 1}
+      - expr: 'max by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 24h5m
+        exp_samples:
+          - {labels: '{alertname="EtcdMemberQuarantined", instance="b"}', value: 1}
