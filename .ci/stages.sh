@@ -114,10 +114,11 @@ stage_etcd36() { tests/reference/build "$cache/etcd-3.6" 3.6; }
 
 # Rust tests
 
-stage test smoke test "cargo test, as in the README" "test-build" "" "$rust openssl"
+# Their clusters elect a leader after a second of silence, which other stages' compilers and syncs can cause.
+stage test smoke alone "cargo test, as in the README" "test-build" "" "$rust openssl"
 stage_test() { cargo test --locked --no-fail-fast; }
 
-stage long-tests default test "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
+stage long-tests default alone "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
 stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_; }
 
 stage faults-tests default idle "the fault injector's own tests" "tools" "" "$rust"
