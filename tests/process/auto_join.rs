@@ -88,7 +88,7 @@ async fn a_member_that_loses_its_disk_or_its_wal_returns_under_a_new_id() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_cluster_grows_from_one_member_to_three() {
+async fn a_cluster_grows_from_one_member_to_three_and_replaces_its_founder() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = configured(dir.path(), &[1, 3, 3], &[]);
     cluster.restart(0);
@@ -96,6 +96,29 @@ async fn a_cluster_grows_from_one_member_to_three() {
     (1..3).for_each(|index| cluster.restart(index));
     wait_for_voters(&cluster, 3, 0).await;
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+
+    let former = cluster.status(0).await.header.unwrap().member_id;
+    cluster.kill(0);
+    fs::remove_dir_all(&cluster.specs[0].data).unwrap();
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("value"));
+    wait_for_voters(&cluster, 3, former).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_with_a_damaged_wal_keeps_running_while_no_leader_would_replace_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &[("scrub-interval", "100ms".to_owned())]);
+    for spec in &mut cluster.specs[..2] {
+        spec.arguments.as_mut().unwrap().push("--auto-join=false".to_owned());
+    }
+    (0..3).for_each(|index| cluster.restart(index));
+    cluster.put(2, "key", "value").await;
+    fs::remove_file(cluster.specs[2].data.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
+    wait_for_line(&cluster, 2, "runs without --auto-join").await;
+    assert!(!cluster.log(2).contains("restarting this member"), "{}", cluster.log(2));
+    assert_eq!(cluster.get(2, "key", true).await.as_deref(), Some("value"));
 }
 
 #[tokio::test]

@@ -125,6 +125,42 @@ async fn a_database_copy_restores_a_lost_cluster() {
     assert!(revision(cluster.call(1, "/etcdserverpb.KV/Range", &request).await) > 1_000_000);
 }
 
+/// Its bootstrap entries would match the restored ones, so Raft would never send it the keys.
+#[tokio::test]
+#[ignore = "long"]
+async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [
+        ("initial-cluster-token", "restored"),
+        ("auto-join", "true"),
+        ("auto-join-insecure", "true"),
+    ];
+    let mut cluster = Cluster::start_with(dir.path(), None, &flags);
+    cluster.put(0, "key", "old").await;
+    for index in 0..3 {
+        cluster.members[index].take().unwrap().terminate();
+    }
+    let copy = dir.path().join("copy.db");
+    fs::copy(cluster.specs[0].data.join("member/snap/db"), &copy).unwrap();
+    cluster.specs.iter().for_each(|spec| fs::remove_dir_all(&spec.data).unwrap());
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
+    for index in [1, 2] {
+        let options = restore_options(&copy, &cluster.specs[index].data, index, &initial, urls[index].clone());
+        restore(&disk, &options, log::nowhere).unwrap();
+        cluster.restart(index);
+    }
+    cluster.put(1, "other", "new").await;
+
+    cluster.specs[0].arguments.as_mut().unwrap().push("--auto-join=false".to_owned());
+    assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(cluster.log(0).contains("were restored from a snapshot"), "{}", cluster.log(0));
+    cluster.specs[0].arguments.as_mut().unwrap().pop();
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("old"));
+}
+
 fn restore_options(snapshot: &Path, data_dir: &Path, index: usize, initial: &str, url: String) -> Restore {
     Restore {
         snapshot: snapshot.to_owned(),

@@ -3,13 +3,16 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api::pb::etcdserverpb as pb;
+use etcdutl::log;
+use etcdutl::recover::Recover;
 use pb::compare::{CompareTarget, TargetUnion};
 
 use testkit::cluster::{Cluster, PUT, RANGE};
 use testkit::member::MemberSpec;
-use testkit::requests::http;
+use testkit::requests::{http, http_post};
 use testkit::wait::{ensure, until, wait_for_log};
 
 const DATA_LOSS: &str = "Code(15)";
@@ -108,7 +111,7 @@ async fn a_damaged_leader_repairs_itself_once_a_day() {
     stop(&mut cluster, leader);
     damage(&cluster.specs[leader]).await;
     cluster.restart(leader);
-    wait_for_line(&cluster, leader, "already repaired in the last 24 hours").await;
+    wait_for_line(&cluster, leader, "damaged again within 24 hours of a repair").await;
     wait_for_metric(&cluster, leader, "quorate_quarantined{evidence=\"database\"} 1").await;
     wait_for_metric(&cluster, leader, "quorate_unfit{cause=\"damaged\"} 1").await;
     assert!(read_setting(&cluster, leader).await.unwrap_err().contains("quarantined"));
@@ -226,6 +229,7 @@ async fn a_lone_member_refuses_the_damaged_key_until_it_is_overwritten() {
     );
     let compared: Result<pb::TxnResponse, _> = cluster.try_call(0, "/etcdserverpb.KV/Txn", &compare_setting()).await;
     assert!(compared.unwrap_err().contains(DATA_LOSS));
+    assert!(cluster.log(0).contains(r#"(key \"setting\")"#), "{}", cluster.log(0));
 
     let overwrite = pb::PutRequest {
         key: "setting".into(),
@@ -236,13 +240,81 @@ async fn a_lone_member_refuses_the_damaged_key_until_it_is_overwritten() {
     let overwritten: Result<pb::PutResponse, _> = cluster.try_call(0, PUT, &overwrite).await;
     assert!(overwritten.unwrap_err().contains("the write was applied"));
     assert_eq!(read_setting(&cluster, 0).await, Ok(true));
-    let compaction = pb::CompactionRequest {
-        revision: cluster.status(0).await.header.unwrap().revision,
-        physical: true,
-    };
+    let revision = cluster.status(0).await.header.unwrap().revision;
+    let watch = format!(r#"{{"create_request":{{"key":"c2V0dGluZw==","prev_kv":true,"start_revision":{revision}}}}}"#);
+    let watched = http_post(&cluster.members[0].as_ref().unwrap().endpoint, "/v3/watch", &watch).unwrap_or_default();
+    assert!(
+        watched.contains("does not match its checksum") && !watched.contains("events"),
+        "{watched}"
+    );
+    let compaction = pb::CompactionRequest { revision, physical: true };
     let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compaction).await;
     stop(&mut cluster, 0);
     cluster.restart(0);
     wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 0").await;
     assert!(!cluster.specs[0].data.join("member/quarantine").exists());
+}
+
+#[tokio::test]
+async fn a_lone_member_refuses_a_nested_transaction_that_it_could_not_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = lone_member(dir.path());
+    write_setting(&cluster).await;
+    damage(&cluster.specs[0]).await;
+    let request = Some(pb::request_op::Request::RequestTxn(compare_setting().into()));
+    let nested = pb::TxnRequest {
+        success: vec![pb::RequestOp { request }],
+        ..pb::TxnRequest::default()
+    };
+    let refused: Result<pb::TxnResponse, _> = cluster.try_call(0, "/etcdserverpb.KV/Txn", &nested).await;
+    assert!(refused.unwrap_err().contains(DATA_LOSS));
+    cluster.put(0, "other", "later").await;
+}
+
+#[tokio::test]
+async fn the_offline_tools_do_not_hide_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = lone_member(dir.path());
+    write_setting(&cluster).await;
+    stop(&mut cluster, 0);
+    let (data, disk): (_, world::DynDisk) = (&cluster.specs[0].data, Arc::new(world::os::OsDisk::default()));
+    let recover = Recover {
+        data_dir: data.clone(),
+        compare: Vec::new(),
+        output_dir: None,
+        bump_revision: 1,
+    };
+    let failures = || {
+        let recovered = etcdutl::recover::recover(&disk, &recover, log::nowhere).map(drop);
+        let migrated = etcdutl::migrate::migrate(&disk, data, "3.6", true, log::nowhere);
+        let results = [recovered, migrated, etcdutl::defrag::defrag(&disk, data, log::nowhere)];
+        results.map(|result| format!("{result:?}").contains("does not match its checksum"))
+    };
+    damage(&cluster.specs[0]).await;
+    let checksums = fs::read(data.join("member/checksums")).unwrap();
+    assert_eq!(failures(), [true; 3]);
+    assert_eq!(fs::read(data.join("member/checksums")).unwrap(), checksums);
+    fs::remove_file(data.join("member/checksums")).unwrap();
+    assert_eq!(failures(), [false; 3]);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_that_loses_its_checksums_in_quarantine_serves_no_keys_until_it_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    (1..3).for_each(|index| stop(&mut cluster, index));
+    damage(&cluster.specs[2]).await;
+    cluster.restart(2);
+    let member = cluster.specs[2].data.join("member");
+    until(async || ensure(member.join("quarantine").exists(), "no record"), || cluster.log(2)).await;
+    stop(&mut cluster, 2);
+    fs::remove_file(member.join("checksums")).unwrap();
+    cluster.restart(2);
+    wait_for_metric(&cluster, 2, "quorate_quarantined{evidence=\"database\"} 1").await;
+    assert!(read_setting(&cluster, 2).await.unwrap_err().contains("cannot be verified"));
+    cluster.restart(1);
+    wait_for_line(&cluster, 2, REPAIRED).await;
+    assert_eq!(cluster.get(2, "setting", false).await, Some(setting()));
 }

@@ -150,6 +150,7 @@ fn next_checks(shared: &Shared, sealed: &EpochView, small: u64) -> Option<Arc<Ch
     Some(Arc::new(Checks {
         sums,
         header: before.header,
+        name: before.name,
         damage: before.damage.clone(),
     }))
 }

@@ -29,6 +29,7 @@ fn run(disk: &DynDisk, data_dir: &Path, logger: Logger) -> Result<(), Failure> {
     let path = files::database_of(data_dir);
     let dir = path.parent().unwrap_or(data_dir);
     files::stat(disk, &path)?;
+    files::check_undamaged(disk, data_dir)?;
     // Holds the lock until the new file is in place. Opening reads all pages, so corruption is found before it is
     // copied.
     let db = Db::open(disk, &path, Options::default()).map_err(|error| files::open_failure(&error, &path))?;

@@ -16,6 +16,8 @@ use crate::Failure;
 const INVALID: &str = "invalid database";
 /// A shorter file cannot hold both meta pages.
 const META_PAGES_BYTES: u64 = 8192;
+const ACCEPT_DAMAGE: &str = "Repair or replace this member, or use another member's data or a backup. To accept the \
+    damaged data as valid, delete member/checksums and member/quarantine in its data directory";
 
 /// The database of a data directory.
 pub fn database_of(data_dir: &Path) -> PathBuf {
@@ -60,6 +62,14 @@ pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
         Err(error @ OpenError::Locked) => Err(open_failure(&error, path)),
         _ => Ok(()),
     }
+}
+
+/// Fails if a data directory's database is known to be damaged. A tool's output has no checksums, and would hide that.
+pub fn check_undamaged(disk: &DynDisk, data_dir: &Path) -> Result<(), Failure> {
+    let Some(damage) = member::bootstrap::repair::known_damage(disk, data_dir) else {
+        return Ok(());
+    };
+    Err(Failure::new(format!("{} is damaged: {damage}", database_of(data_dir).display())).advise(ACCEPT_DAMAGE))
 }
 
 /// Waits while a member holds the database, as one that is shutting down does. A zero timeout waits forever, as in

@@ -25,6 +25,7 @@ pub fn migrate(disk: &DynDisk, data_dir: &Path, target: &str, force: bool, logge
     let target = parse(target)?;
     let path = files::database_of(data_dir);
     files::stat(disk, &path)?;
+    files::check_undamaged(disk, data_dir)?;
     let opened = Backend::open(disk, &path, Options::default());
     let (backend, mut committer) = opened.map_err(|error| files::backend_open_failure(&error, &path))?;
     let failed = |error: &dyn std::fmt::Display| Failure::new(error.to_string());

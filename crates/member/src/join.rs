@@ -50,7 +50,8 @@ pub enum Step {
     Wait(String),
 }
 
-/// `answers` has each other member of `--initial-cluster`, by name.
+/// `answers` has each other member of `--initial-cluster`, by name. Before a first [`Step::Form`], the caller must also
+/// ask any member that tries to connect: the cluster may have grown beyond that list.
 pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
     let clusters = answers.iter().filter_map(|(_, answer)| match answer {
         Answer::Member(cluster) | Answer::Current(cluster) => Some(cluster),
@@ -71,6 +72,7 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
     let ids = derive_ids(config).ok().filter(|_| data == Data::None && !config.join_existing);
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
     let has_run = |member: &Member| !member.client_urls.is_empty();
+    let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
     if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(has_run)) {
         // An old membership could hand out an ID that has run since. Without a quorum, only all peers together rule that out.
         let current = answers.iter().find_map(|(_, answer)| match answer {
@@ -84,7 +86,7 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
         let cluster = current.unwrap_or(running).clone();
         return if is_certain(&|cluster| cluster.awaits(&config.peer_urls)) {
             Step::Start(cluster)
-        } else if is_certain(&|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected)) {
+        } else if !is_restored && is_certain(&|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected)) {
             Step::Form { is_first: false }
         } else {
             Step::Ask(cluster)
@@ -97,6 +99,9 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
         .collect();
     Step::Wait(if data != Data::None {
         "this member's data is unusable, and no running cluster responds".to_owned()
+    } else if is_restored {
+        "the other members were restored from a snapshot; restore it for this member too, or let them elect a leader"
+            .to_owned()
     } else if config.join_existing {
         "no running cluster responds, and --initial-cluster-state is existing".to_owned()
     } else if !silent.is_empty() {
@@ -210,7 +215,13 @@ mod tests {
     #[test]
     fn a_cluster_forms_only_if_no_peer_can_have_data() {
         let (own, cluster_id) = derive_ids(&config()).unwrap();
-        let cluster = |members| Answer::Member(ExistingCluster { cluster_id, members });
+        let cluster = |members| {
+            Answer::Member(ExistingCluster {
+                cluster_id,
+                members,
+                is_restored: false,
+            })
+        };
         let forming = cluster(vec![member(own.0, "a", false), member(2, "b", false)]);
         let formed = cluster(vec![member(own.0, "a", false), member(2, "b", true)]);
         let running = cluster(vec![member(own.0, "a", true), member(2, "b", true)]);
@@ -222,7 +233,15 @@ mod tests {
         let foreign = Answer::Member(ExistingCluster {
             cluster_id: ClusterId(1),
             members: vec![member(3, "c", false)],
+            is_restored: false,
         });
+        let restored = |answer: &Answer| match answer.clone() {
+            Answer::Member(cluster) => Answer::Current(ExistingCluster {
+                is_restored: true,
+                ..cluster
+            }),
+            other => other,
+        };
         let current = |answer: &Answer| match answer.clone() {
             Answer::Member(cluster) => Answer::Current(cluster),
             other => other,
@@ -241,6 +260,8 @@ mod tests {
             (&awaiting, &awaiting, "start", "start"),
             (&awaiting, silent, "ask", "ask"),
             (&awaiting, &running, "ask", "ask"),
+            (&restored(&forming), empty, "wait", "wait"),
+            (&restored(&formed), &formed, "ask", "ask"),
             (empty, &foreign, "wait", "wait"),
             (&running, &foreign, "wait", "wait"),
         ] {

@@ -110,6 +110,12 @@ pub fn header_checksum(stored: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(kv.key), numbers.map(i64::to_le_bytes).as_flattened())
 }
 
+/// Names the key of a stored pair.
+pub fn describe(stored: &[u8]) -> String {
+    let key = Kv::parse(stored).map(|kv| kv.key).unwrap_or_default();
+    format!("key \"{}\"", key.escape_ascii())
+}
+
 /// Decodes a stored pair. The message shares the key and value bytes.
 pub fn message(stored: &Bytes) -> Result<mvccpb::KeyValue, MvccError> {
     mvccpb::KeyValue::decode(stored.clone()).map_err(|_| MvccError::Malformed)

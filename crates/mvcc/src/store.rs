@@ -332,6 +332,10 @@ impl History for Store {
     }
 
     fn value_before(&self, key: &[u8], main: i64) -> Option<Bytes> {
+        self.checked_value_before(key, main).ok().flatten()
+    }
+
+    fn checked_value_before(&self, key: &[u8], main: i64) -> Result<Option<Bytes>, HistoryError> {
         let core = self.inner.core.load();
         let at = main - 1;
         let found = core.read(at.max(1), |reader| {
@@ -341,7 +345,10 @@ impl History for Store {
             let Some(found) = reader.index.get(key, at) else { return Ok(None) };
             Ok(Some(reader.value(found.modified)?.to_bytes()))
         });
-        // As in etcd, the watcher gets no previous value if it cannot be read. Other reads report corruption.
-        found.ok().flatten().filter(|stored| kv::Kv::parse(stored).is_ok())
+        match found {
+            Err(error) if error.is_damage() => Err(HistoryError(error.to_string())),
+            // As in etcd, the watcher otherwise gets no previous value if it cannot be read.
+            found => Ok(found.ok().flatten().filter(|stored| kv::Kv::parse(stored).is_ok())),
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, Version};
+use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -30,10 +30,10 @@ use crate::transport::Transport;
 pub async fn serve_once(
     stream: impl Io + 'static,
     timeout: Duration,
-    answer: impl Fn(&str) -> Response<Bytes>,
+    answer: impl Fn(&str, &HeaderMap) -> Response<Bytes>,
 ) -> io::Result<()> {
     let service = service_fn(|request: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(answer(request.uri().path()).map(Body::full)))
+        std::future::ready(Ok::<_, Infallible>(answer(request.uri().path(), request.headers()).map(Body::full)))
     });
     let serving = http1::Builder::new()
         .keep_alive(false)

@@ -160,12 +160,13 @@ impl Journal {
     }
 
     /// Reads the checksums of the commit with this fingerprint, and continues the file after it.
-    pub fn load(&mut self, fingerprint: u64) -> Result<Sums, Unusable> {
+    pub fn load(&mut self, fingerprint: u64, is_read_only: bool) -> Result<Sums, Unusable> {
         let unusable = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Unusable::Missing,
             _ => Unusable::Invalid,
         };
-        let file = self.disk.open(&self.path, OpenMode::ReadWrite).map_err(unusable)?;
+        let mode = if is_read_only { OpenMode::Read } else { OpenMode::ReadWrite };
+        let file = self.disk.open(&self.path, mode).map_err(unusable)?;
         let file_len = file.len().map_err(unusable)?;
         let mut bytes = vec![0; file_len as usize];
         file.read_exact_at(&mut bytes, 0).map_err(unusable)?;
@@ -174,7 +175,7 @@ impl Journal {
         self.was_ahead = frames.pop_if(|(frame, ..)| frame.fingerprint != fingerprint).is_some();
         let last = frames.last().filter(|(frame, ..)| frame.fingerprint == fingerprint);
         let (last, len, crc) = last.cloned().ok_or(Unusable::Stale)?;
-        if len < file_len {
+        if len < file_len && !is_read_only {
             // The next commit may have the same fingerprint as the one that did not complete.
             file.set_len(len).and_then(|()| file.sync_data()).map_err(unusable)?;
         }

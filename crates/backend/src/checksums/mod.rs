@@ -26,6 +26,8 @@ pub struct Checksums {
     /// A checksum of the part of a `key` bucket value from which the caller builds its index. Startup goes on if only
     /// the rest is damaged.
     pub header: fn(&[u8]) -> u32,
+    /// Describes a value whose header is intact, for the operator.
+    pub name: fn(&[u8]) -> String,
 }
 
 /// A summary of a database's content, by which its receiver can verify a copy.
@@ -43,6 +45,7 @@ impl Digest {
 pub(crate) struct Checks {
     pub sums: Sums,
     pub header: fn(&[u8]) -> u32,
+    pub name: fn(&[u8]) -> String,
     pub damage: Arc<OnceLock<String>>,
 }
 
@@ -110,13 +113,15 @@ impl Checks {
         if record_sum(key, value) == entry.record {
             return Ok(());
         }
-        let error = self.fail(describe(entry.position, "does not match its checksum"));
+        let problem = describe(entry.position, "does not match its checksum");
         let is_in_place = entry.position.key().with_bytes(|expected| expected == key);
-        if tolerates_values && is_in_place && (self.header)(value) == entry.header {
-            Ok(())
-        } else {
-            Err(error)
+        let has_header = is_in_place && (self.header)(value) == entry.header;
+        if has_header {
+            // The error leaves it out, because a scan may have met a key that its client must not see.
+            self.damage.get_or_init(|| format!("{problem} ({})", (self.name)(value)));
         }
+        let error = self.fail(problem);
+        if tolerates_values && has_header { Ok(()) } else { Err(error) }
     }
 }
 

@@ -13,7 +13,8 @@ use crate::{BackendError, Bucket, RevisionKey, open, schema};
 pub(crate) struct Startup {
     journal: Journal,
     stored: Result<Sums, Unusable>,
-    header: fn(&[u8]) -> u32,
+    options: Checksums,
+    is_read_only: bool,
 }
 
 /// The checksums of a database whose keys have been read.
@@ -28,9 +29,14 @@ impl Startup {
     ///
     /// # Errors
     /// The file describes this commit, and a small bucket differs from it.
-    pub fn begin(disk: &DynDisk, options: &Checksums, base: &bolt::ReadTx) -> Result<Startup, BackendError> {
+    pub fn begin(
+        disk: &DynDisk,
+        options: &Checksums,
+        base: &bolt::ReadTx,
+        is_read_only: bool,
+    ) -> Result<Startup, BackendError> {
         let mut journal = Journal::new(disk, &options.path);
-        let mut stored = journal.load(base.fingerprint());
+        let mut stored = journal.load(base.fingerprint(), is_read_only);
         if let Ok(sums) = &stored {
             let index = schema::read_applied(base)?.map_or(0, |(index, _)| index.0);
             let newest = open::newest_revision(base).ok().flatten().map(Position::of);
@@ -43,8 +49,12 @@ impl Startup {
                 return Err(BackendError::MissingBucket(bucket));
             }
         }
-        let header = options.header;
-        Ok(Startup { journal, stored, header })
+        Ok(Startup {
+            journal,
+            stored,
+            options: options.clone(),
+            is_read_only,
+        })
     }
 
     /// `walk` passes every record of the `key` bucket to its argument, in order.
@@ -56,10 +66,11 @@ impl Startup {
         base: &bolt::ReadTx,
         walk: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), BackendError>,
     ) -> Result<Started, BackendError> {
-        let (header, rebuilt) = (self.header, self.stored.as_ref().err().copied());
+        let (header, rebuilt) = (self.options.header, self.stored.as_ref().err().copied());
         let mut checks = Checks {
             sums: self.stored.unwrap_or_default(),
             header,
+            name: self.options.name,
             damage: Arc::default(),
         };
         if rebuilt.is_some() {
@@ -71,7 +82,9 @@ impl Startup {
                 small: sum_small_buckets(base)?,
                 consistent_index: schema::read_applied(base)?.map_or(0, |(index, _)| index.0),
             };
-            self.journal.rebuild(&checks.sums, base.fingerprint());
+            if !self.is_read_only {
+                self.journal.rebuild(&checks.sums, base.fingerprint());
+            }
         } else {
             let (mut expected, mut result) = (checks.sums.table.entries(), Ok(()));
             walk(&mut |key, value| {

@@ -19,6 +19,7 @@ fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer)
         checksums: has_checksums.then(|| Checksums {
             path: SUMS.into(),
             header: |value| value.first().copied().map_or(0, u32::from),
+            name: |value| format!("{} bytes", value.len()),
         }),
         ..Options::default()
     };

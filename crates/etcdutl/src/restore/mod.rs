@@ -64,7 +64,17 @@ pub struct Restore {
 pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Ready, Failure> {
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
         Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, logger)?, None, logger)?.0),
-        None => restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready),
+        None => {
+            if let Some(data_dir) = restore
+                .snapshot
+                .ancestors()
+                .nth(3)
+                .filter(|_| restore.snapshot.ends_with("member/snap/db"))
+            {
+                files::check_undamaged(disk, data_dir)?;
+            }
+            restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready)
+        }
     }
 }
 

@@ -11,7 +11,9 @@ use world::{DynDisk, OpenMode};
 
 use super::damage::NEXT_STEP;
 use super::database::{Database, exists};
-use super::initial::{check_not_bootstrapped, check_still_member, find_local_member, initial_members};
+use super::initial::{
+    check_not_bootstrapped, check_not_restored, check_still_member, find_local_member, initial_members,
+};
 use super::{Config, OpenError, Unconfirmed, lost, refuse};
 use crate::cluster::{Member, MemberChange, id};
 use crate::repair::Evidence;
@@ -89,6 +91,7 @@ fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), Op
     if let Some(existing) = &config.existing {
         check_not_bootstrapped(existing, own)?;
         check_still_member(existing, own, cluster_id(&members))?;
+        check_not_restored(existing, cluster_id(&members))?;
     }
     Ok((own, cluster_id(&members), members))
 }

@@ -22,6 +22,11 @@ impl OpenError {
         self.evidence().filter(|_| !matches!(self, OpenError::Lost(..))).map(|_| NEXT_STEP)
     }
 
+    /// The damage that the error shows, if any.
+    pub fn quarantine(&self) -> Option<Quarantine> {
+        self.evidence().map(|evidence| Quarantine::new(evidence, self))
+    }
+
     /// What is damaged, if the error shows that anything is.
     pub fn evidence(&self) -> Option<Evidence> {
         match self {
@@ -56,6 +61,7 @@ pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<()
         Some(Quarantine {
             evidence: Evidence::Wal,
             detail,
+            ..
         }) => lost(
             Evidence::Wal,
             format!("this member's WAL was found damaged ({detail}). Next step: {NEXT_STEP}"),

@@ -155,6 +155,7 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
             checksums: Some(Checksums {
                 path: config.member_dir().join("checksums"),
                 header: mvcc::kv::header_checksum,
+                name: mvcc::kv::describe,
             }),
             ..Options::default()
         },

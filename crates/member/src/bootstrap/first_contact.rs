@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use api::{ClusterId, MemberId};
 use world::{DynDisk, OpenMode};
 
-use super::initial::{check_not_bootstrapped, check_still_member};
+use super::initial::{check_not_bootstrapped, check_not_restored, check_still_member};
 use super::{Config, ExistingCluster, OpenError};
 
 /// The file that exists from the creation of an initial member's WAL until the confirmation.
@@ -93,11 +93,12 @@ impl FirstContact {
     /// Takes the membership that a peer reports.
     ///
     /// # Errors
-    /// This ID has run before, or was removed.
+    /// This ID has run before, was removed, or belongs to a restored cluster.
     pub fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
         if reported.cluster_id == self.cluster {
             check_not_bootstrapped(reported, self.local)?;
             check_still_member(reported, self.local, self.cluster)?;
+            check_not_restored(reported, self.cluster)?;
             // A peer that does not list this member has applied too little to know.
             self.confirmed
                 .extend(reported.members.iter().any(|member| member.id() == self.local).then_some(peer));

@@ -17,6 +17,9 @@ pub struct ExistingCluster {
     /// Peer URLs are compared as strings. The driver replaces a URL that resolves to one in `--initial-cluster` with
     /// that spelling.
     pub members: Vec<Member>,
+    /// The responding member's Raft log begins at a restored snapshot. Its first entries equal those of a new cluster, so
+    /// Raft would never send that snapshot to an empty initial member.
+    pub is_restored: bool,
 }
 
 impl ExistingCluster {
@@ -121,6 +124,18 @@ pub(super) fn check_still_member(
              member has run at its peer URL, put that member's directory back, or replace it (etcdctl member replace). \
              Otherwise add it again (etcdctl member add). Then start it again"
         ));
+    }
+    Ok(())
+}
+
+/// Refuses to bootstrap an initial member of a restored cluster. It would lack the restored keys.
+pub(super) fn check_not_restored(existing: &ExistingCluster, cluster: ClusterId) -> Result<(), OpenError> {
+    if existing.cluster_id == cluster && existing.is_restored {
+        return refuse(
+            "the other members were restored from a snapshot, and this data directory is empty. Restore the same \
+             snapshot for this member too (etcdutl snapshot restore); or remove the member (etcdctl member remove), \
+             add it again (etcdctl member add), and start it with the printed settings",
+        );
     }
     Ok(())
 }

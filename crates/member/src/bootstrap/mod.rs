@@ -86,6 +86,13 @@ pub struct Opened {
     pub notes: Vec<Note>,
 }
 
+impl Opened {
+    /// Whether the Raft log begins at the snapshot that a restore wrote. Any other is taken after an election.
+    pub fn is_restored(&self) -> bool {
+        self.start.snapshot.1 == restore::FIRST_TERM
+    }
+}
+
 /// A startup event that the server logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {

@@ -1,9 +1,11 @@
 //! Replaces a stopped member's damaged database with another member's. The member keeps its ID and its WAL.
 
+use std::path::Path;
 use std::time::Duration;
 
 use api::pb::raftpb::{ConfChange, EntryType, HardState};
 use api::{ClusterId, MemberId};
+use backend::BackendError;
 use prost::Message;
 use wal::{WalBatch, snap, v2store};
 use world::DynDisk;
@@ -27,16 +29,50 @@ pub struct Identity {
 ///
 /// # Errors
 /// From the disk.
-pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Quarantine>> {
-    let (recorded, evidence) = (files.quarantine()?, Evidence::Database);
-    if let Some(detail) = member.backend.damage() {
-        return Ok(Some(Quarantine { evidence, detail }));
+pub fn quarantine_of(member: &Opened, files: &Files, now: Duration) -> std::io::Result<Option<Quarantine>> {
+    let found = member.backend.damage().map(|detail| Quarantine::new(Evidence::Database, detail));
+    let Some(mut recorded) = files.quarantine()? else {
+        return Ok(found);
+    };
+    if member.backend.rebuilt_checksums().is_some() && !recorded.is_distrusted {
+        // The new checksums include the damage.
+        recorded.is_distrusted = true;
+        files.record(&recorded, now)?;
     }
-    let is_verified = member.members_at_commit == 1 && member.backend.rebuilt_checksums().is_none();
-    if is_verified && recorded.as_ref().is_some_and(|recorded| recorded.evidence == evidence) {
-        return files.release().map(|()| None);
+    match found {
+        Some(found) => Ok(Some(found.with(recorded))),
+        None if member.members_at_commit == 1 && !recorded.is_distrusted => files.release().map(|()| None),
+        None => Ok(Some(recorded)),
     }
-    Ok(recorded)
+}
+
+/// Why a tool must not trust the database of a stopped member: it differs from its checksums, or is quarantined and
+/// cannot be verified. Changes nothing. `None` also if the database cannot be opened, which the tool reports itself.
+pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
+    let config = Config::single("", data_dir.to_owned(), "", "");
+    let mut file = database::file(disk, &config);
+    file.options.read_only = true;
+    let verify = || {
+        let (backend, _) = file.open()?;
+        backend.read_keys(&backend.view(), &mut |_, _| {})?;
+        Ok((backend.damage(), backend.rebuilt_checksums().is_none()))
+    };
+    let has_checksums = file
+        .options
+        .checksums
+        .as_ref()
+        .is_some_and(|it| disk.exists(&it.path).unwrap_or(true));
+    let is_verified = match has_checksums.then(verify) {
+        Some(Ok((Some(damage), _)) | Err(BackendError::Damaged(damage))) => return Some(damage),
+        Some(Ok((None, is_verified))) => is_verified,
+        _ => false,
+    };
+    match config.repair_files(disk).quarantine() {
+        Ok(recorded) => recorded
+            .filter(|it| it.is_distrusted || it.evidence == Evidence::Database && !is_verified)
+            .map(|it| format!("its member is quarantined: {}", it.detail)),
+        Err(error) => Some(format!("its quarantine file cannot be read: {error}")),
+    }
 }
 
 /// Reads the member's identity from its WAL.
@@ -102,7 +138,7 @@ pub fn install(
         return unusable(&"it contradicts the committed entries of this member's WAL");
     }
     let failed = config.disk_error();
-    files.record(quarantine, now).map_err(failed)?;
+    files.begin_repair(quarantine, now).map_err(failed)?;
     files.set_database_aside().map_err(failed)?;
     // As in Raft: a WAL that has the image's last entry stays whole, because the later ones may be acknowledged. Any
     // other holds no committed entry beyond the image.

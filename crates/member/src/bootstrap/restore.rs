@@ -22,7 +22,7 @@ use crate::snapshot::DiskSnapshot;
 pub use crate::deprecated::bootstrap_restore::*;
 
 /// The term of a new cluster's initial entries.
-const FIRST_TERM: Term = Term(1);
+pub(super) const FIRST_TERM: Term = Term(1);
 
 /// The new cluster that a restore creates, as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]

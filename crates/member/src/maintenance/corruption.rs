@@ -101,6 +101,11 @@ impl CorruptionCheck {
         }
     }
 
+    /// Whether a check by majority has ever come to a result. It does not while a peer is absent or lags.
+    pub fn has_verdict(&self) -> bool {
+        self.settled > 0
+    }
+
     pub fn step(&mut self, member: &Handles, event: Event) -> Step {
         match event {
             Event::Start => self.start(member),

@@ -42,8 +42,7 @@ pub struct Scrub {
 }
 
 fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
-    let detail = detail.to_string();
-    Progress::Damaged(Quarantine { evidence, detail })
+    Progress::Damaged(Quarantine::new(evidence, detail))
 }
 
 impl Scrub {

@@ -21,6 +21,7 @@ struct Record {
     version: u32,
     evidence: String,
     detail: String,
+    distrusted: bool,
     unix_seconds: u64,
 }
 
@@ -75,26 +76,49 @@ impl Files {
     /// # Errors
     /// From the disk, as for all methods.
     pub fn quarantine(&self) -> io::Result<Option<Quarantine>> {
-        let parse = |Record { evidence, detail, .. }| {
+        let parse = |Record {
+                         evidence,
+                         detail,
+                         distrusted,
+                         ..
+                     }| {
             let evidence = Evidence::ALL.into_iter().find(|known| known.name() == evidence)?;
-            Some(Quarantine { evidence, detail })
+            Some(Quarantine {
+                evidence,
+                detail,
+                is_distrusted: distrusted || evidence == Evidence::Hash,
+            })
         };
-        let invalid = || Quarantine {
-            evidence: Evidence::Hash,
-            detail: "the quarantine file is invalid".to_owned(),
-        };
+        let invalid = || Quarantine::new(Evidence::Hash, "the quarantine file is invalid");
         Ok(self
             .read(&self.quarantine_path())?
             .map(|record| record.and_then(parse).unwrap_or_else(invalid)))
     }
 
-    /// Durably records a quarantine. `now` is the time since the Unix epoch.
+    /// Durably records a quarantine, and keeps the time at which it began. `now` is the time since the Unix epoch.
     pub fn record(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
+        self.write(quarantine, self.quarantined_at()?.unwrap_or(now))
+    }
+
+    fn quarantined_at(&self) -> io::Result<Option<Duration>> {
+        Ok(self
+            .read(&self.quarantine_path())?
+            .flatten()
+            .map(|record| Duration::from_secs(record.unix_seconds)))
+    }
+
+    /// Records the quarantine with the time of its repair.
+    pub(crate) fn begin_repair(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
+        self.write(quarantine, now)
+    }
+
+    fn write(&self, quarantine: &Quarantine, at: Duration) -> io::Result<()> {
         let record = Record {
             version: VERSION,
             evidence: quarantine.evidence.name().to_owned(),
             detail: quarantine.detail.clone(),
-            unix_seconds: now.as_secs(),
+            distrusted: quarantine.is_distrusted,
+            unix_seconds: at.as_secs(),
         };
         let temporary = self.quarantine_path().with_extension("tmp");
         let file = self.disk.open(&temporary, OpenMode::CreateIfMissing(0o600))?;
@@ -116,6 +140,16 @@ impl Files {
         Ok(self.read(&self.repaired_path())?.map(time))
     }
 
+    /// The time from the last repair to the recorded quarantine, or else to `found_at`. So a repeat stays one, however
+    /// long the operator takes. A failure to read counts as a repeat.
+    pub fn since_last_repair(&self, found_at: Duration) -> Option<Duration> {
+        let since = || -> io::Result<_> {
+            let found_at = self.quarantined_at()?.unwrap_or(found_at);
+            Ok(self.last_repair(found_at)?.map(|last| found_at.saturating_sub(last)))
+        };
+        since().unwrap_or(Some(Duration::ZERO))
+    }
+
     /// Moves the database and its checksums aside.
     pub(crate) fn set_database_aside(&self) -> io::Result<()> {
         self.make_room()?;
@@ -126,7 +160,7 @@ impl Files {
     /// Moves all data aside, after the cluster has replaced this member, and ends the quarantine.
     pub fn set_everything_aside(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
         // Keeps a part of the WAL from being taken for the whole.
-        self.record(quarantine, now)?;
+        self.begin_repair(quarantine, now)?;
         self.make_room()?;
         if self.disk.exists(&self.wal_dir)? {
             // It may be another file system, and may hold other files.
@@ -201,5 +235,28 @@ impl Files {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.disk.remove_file(path).or_else(|_| self.disk.remove_dir_all(path))?;
         self.disk.sync_name(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+    use crate::repair::{REPEAT_WINDOW, is_repeat};
+
+    #[test]
+    fn a_repeat_stays_one_until_an_operator_acts() {
+        let disk = SimDisk::new().dyn_disk();
+        disk.create_dir_all(Path::new("/member"), 0o700).unwrap();
+        let files = Files::new(&disk, Path::new("/member"), Path::new("/member/wal"));
+        let found = Quarantine::new(Evidence::Database, "");
+        files.set_everything_aside(&found, REPEAT_WINDOW).unwrap();
+        assert!(!is_repeat(files.since_last_repair(2 * REPEAT_WINDOW)));
+        files.record(&found, REPEAT_WINDOW * 3 / 2).unwrap();
+        files.record(&found, 5 * REPEAT_WINDOW).unwrap();
+        assert!(is_repeat(files.since_last_repair(5 * REPEAT_WINDOW)));
+        disk.remove_dir_all(&files.aside_dir()).unwrap();
+        assert_eq!(files.since_last_repair(5 * REPEAT_WINDOW), None);
     }
 }

@@ -45,6 +45,62 @@ impl Evidence {
 pub struct Quarantine {
     pub evidence: Evidence,
     pub detail: String,
+    /// No read can be verified: the hashes differ, or the checksums were computed from damaged data.
+    pub is_distrusted: bool,
+}
+
+impl Quarantine {
+    pub fn new(evidence: Evidence, detail: impl ToString) -> Quarantine {
+        Quarantine {
+            evidence,
+            detail: detail.to_string(),
+            is_distrusted: evidence == Evidence::Hash,
+        }
+    }
+
+    /// Adds a later finding: the stronger evidence counts, and distrust stays.
+    pub fn with(self, later: Quarantine) -> Quarantine {
+        let is_distrusted = self.is_distrusted || later.is_distrusted;
+        let stronger = if later.evidence > self.evidence { later } else { self };
+        Quarantine { is_distrusted, ..stronger }
+    }
+
+    /// What must survive a restart. That checks the WAL itself, and a later snapshot may make its damage obsolete.
+    pub fn lasting(&self) -> Option<Quarantine> {
+        match self.evidence {
+            Evidence::Wal => self.is_distrusted.then(|| Quarantine::new(Evidence::Hash, &self.detail)),
+            _ => Some(self.clone()),
+        }
+    }
+}
+
+/// What startup does about the damage that it has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    ReplaceDatabase,
+    JoinAgain,
+    /// Start in quarantine, or fail if the data cannot be opened.
+    None,
+}
+
+/// What [`Remedy::choose`] decides from.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    pub is_open: bool,
+    pub has_log: bool,
+    pub may_repair: bool,
+    pub may_join: bool,
+}
+
+impl Remedy {
+    /// A member keeps its ID for as long as it has its WAL.
+    pub fn choose(evidence: Evidence, attempt: Attempt) -> Remedy {
+        match evidence == Evidence::Database && attempt.has_log {
+            true if attempt.may_repair => Remedy::ReplaceDatabase,
+            false if attempt.may_join && !attempt.is_open => Remedy::JoinAgain,
+            _ => Remedy::None,
+        }
+    }
 }
 
 /// Another voter, as a probe finds it.
@@ -65,6 +121,7 @@ pub struct Situation<'a> {
     pub evidence: Evidence,
     /// The feature gate `SelfRepair`, or `--auto-join` for a WAL.
     pub is_allowed: bool,
+    /// From the last repair to the discovery of this damage.
     pub since_last_repair: Option<Duration>,
     /// The membership, with each other voter's state. Empty if no member has responded.
     pub members: &'a [(Member, PeerState)],
@@ -79,7 +136,7 @@ pub enum Obstacle {
     GateIsOff,
     #[error("a member with a damaged WAL needs a new ID, and --auto-join is not set")]
     NeedsNewId,
-    #[error("it was already repaired in the last 24 hours, so its disk or memory is probably faulty")]
+    #[error("it was damaged again within 24 hours of a repair, so its disk or memory is probably faulty")]
     Repeated,
     #[error("the other members cannot form a quorum")]
     TooFewMembers,
@@ -182,6 +239,21 @@ mod tests {
         ] {
             assert_eq!(plan_for(members, |_| {}), expected, "{members}");
         }
+    }
+
+    #[test]
+    fn distrust_outlasts_stronger_evidence() {
+        let found = |evidence| Quarantine::new(evidence, "");
+        for (first, later, evidence, lasting) in [
+            (Evidence::Hash, Evidence::Database, Evidence::Database, Evidence::Database),
+            (Evidence::Database, Evidence::Hash, Evidence::Database, Evidence::Database),
+            (Evidence::Wal, Evidence::Hash, Evidence::Wal, Evidence::Hash),
+        ] {
+            let both = found(first).with(found(later));
+            assert_eq!((both.evidence, both.is_distrusted), (evidence, true));
+            assert_eq!(both.lasting().map(|it| (it.evidence, it.is_distrusted)), Some((lasting, true)));
+        }
+        assert_eq!(found(Evidence::Wal).lasting(), None);
     }
 
     #[test]

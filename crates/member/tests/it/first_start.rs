@@ -40,6 +40,7 @@ fn joiner() -> (Config, ExistingCluster) {
     let existing = ExistingCluster {
         cluster_id: bootstrapped.cluster_id,
         members,
+        is_restored: false,
     };
     config.existing = Some(existing.clone());
     (config, existing)
@@ -115,6 +116,7 @@ fn bootstrap_survives_power_loss() {
 fn a_started_member_is_not_bootstrapped_again() {
     let mut config = config("m1");
     let running = |urls: &[&str]| ExistingCluster {
+        is_restored: false,
         cluster_id: ClusterId(0xa0b6fc727d4ba0d6),
         members: vec![Member {
             id: 0x62b63c6d19d2cc5f,

@@ -54,6 +54,7 @@ fn learner_config(leader: &Node) -> Config {
     config.existing = Some(ExistingCluster {
         cluster_id: leader.parts.cluster_id,
         members: leader.parts.cluster.members(),
+        is_restored: false,
     });
     config
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
-use super::History;
+use super::{History, HistoryError};
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,15 +86,16 @@ impl SharedEvent {
     }
 
     /// The encoded `mvccpb.Event` with `prev_kv`, if the key had a value and that is still readable.
-    pub fn with_previous(&self, history: &dyn History) -> Bytes {
-        cached(&self.with_previous, || {
-            let previous = match &self.event.previous {
-                Previous::None => None,
-                Previous::Known(previous) => Some(previous.clone()),
-                Previous::Lookup => history.value_before(&self.event.key, self.revision),
-            };
+    pub fn with_previous(&self, history: &dyn History) -> Result<Bytes, HistoryError> {
+        let previous = match &self.event.previous {
+            _ if self.with_previous.get().is_some() => None,
+            Previous::None => None,
+            Previous::Known(previous) => Some(previous.clone()),
+            Previous::Lookup => history.checked_value_before(&self.event.key, self.revision)?,
+        };
+        Ok(cached(&self.with_previous, || {
             previous.map_or_else(|| self.plain(), |previous| self.encode(Some(&previous)))
-        })
+        }))
     }
 
     fn encode(&self, previous: Option<&[u8]>) -> Bytes {
@@ -166,7 +167,7 @@ pub(super) struct EventList {
     events: Vec<Arc<SharedEvent>>,
     size: usize,
     plain: OnceLock<Arc<[Bytes]>>,
-    with_previous: OnceLock<Arc<[Bytes]>>,
+    with_previous: OnceLock<Result<Arc<[Bytes]>, HistoryError>>,
 }
 
 impl EventList {
@@ -200,10 +201,10 @@ impl EventList {
     }
 
     /// Events at or below `compacted` get no `prev_kv`, because the revision before them is compacted.
-    pub fn with_previous(&self, history: &dyn History, compacted: i64) -> Arc<[Bytes]> {
+    pub fn with_previous(&self, history: &dyn History, compacted: i64) -> Result<Arc<[Bytes]>, HistoryError> {
         let encode = |event: &Arc<SharedEvent>| {
             if event.revision <= compacted {
-                event.plain()
+                Ok(event.plain())
             } else {
                 event.with_previous(history)
             }

@@ -66,10 +66,14 @@ pub trait History {
     /// The stored key-value pair of `key` at main revision `main - 1`. `None` if the key did not exist then, or that
     /// revision is compacted.
     fn value_before(&self, key: &[u8], main: i64) -> Option<Bytes>;
+    /// As [`History::value_before`], but fails if the pair does not match its checksum.
+    fn checked_value_before(&self, key: &[u8], main: i64) -> Result<Option<Bytes>, HistoryError> {
+        Ok(self.value_before(key, main))
+    }
 }
 
 /// The database could not be read. The caller must close the stream.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("reading history: {0}")]
 pub struct HistoryError(pub String);
 

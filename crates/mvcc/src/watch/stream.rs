@@ -285,7 +285,7 @@ impl WatchStream {
     /// database if a watcher lags. Only one task may poll at a time.
     ///
     /// # Errors
-    /// The database cannot be read. The caller must close the stream.
+    /// The database cannot be read. The caller must discard `out`, and close the stream.
     pub fn poll(
         &self,
         history: &dyn History,
@@ -297,19 +297,27 @@ impl WatchStream {
                 return Ok(Polled::Idle);
             };
             if !items.is_empty() {
+                // The counters include all items, so a failure does not end the loop.
+                let mut sent = Ok(Polled::More);
                 for item in items {
                     match item {
                         Item::Control(response) => out.push(*response),
-                        Item::Events(events) => self.send(events, history, header, out),
+                        Item::Events(events) => sent = self.send(events, history, header, out).and(sent),
                     }
                 }
-                return Ok(Polled::More);
+                return sent;
             }
             self.hub.catch_up(self.number, history)?;
         }
     }
 
-    fn send(&self, item: EventsItem, history: &dyn History, header: &ResponseHeader, out: &mut Vec<RawWatchResponse>) {
+    fn send(
+        &self,
+        item: EventsItem,
+        history: &dyn History,
+        header: &ResponseHeader,
+        out: &mut Vec<RawWatchResponse>,
+    ) -> Result<(), HistoryError> {
         let EventsItem {
             watch_id,
             revision,
@@ -317,8 +325,10 @@ impl WatchStream {
             prev_kv,
             fragment,
         } = item;
+        let count = list.len() as u64;
+        self.hub.counters.pending_events.fetch_sub(count, Ordering::Relaxed);
         let events = if prev_kv {
-            list.with_previous(history, self.hub.compact_revision())
+            list.with_previous(history, self.hub.compact_revision())?
         } else {
             list.plain()
         };
@@ -328,14 +338,13 @@ impl WatchStream {
             events: events.into(),
             ..RawWatchResponse::default()
         };
-        let count = list.len() as u64;
-        self.hub.counters.pending_events.fetch_sub(count, Ordering::Relaxed);
         self.hub.counters.events_total.fetch_add(count, Ordering::Relaxed);
         if fragment {
             out.extend(response.fragments(header, self.hub.fragment_bytes));
         } else {
             out.push(response);
         }
+        Ok(())
     }
 
     fn wake_if(&self, wake: bool) {

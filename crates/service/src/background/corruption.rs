@@ -1,7 +1,7 @@
 //! Drives `member::maintenance::corruption`, and runs the check before startup (`InitialCorruptCheck`).
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmRequest, AlarmType};
@@ -9,7 +9,7 @@ use api::{MemberId, Status};
 use member::cluster::Cluster;
 use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
 use member::propose::Body;
-use member::repair::Evidence;
+use member::repair::{Evidence, Quarantine};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
@@ -131,21 +131,34 @@ pub async fn monitor_own_hash(node: Arc<Node>, interval: Duration) {
         };
         if mismatch.members.contains(&node.member_id()) {
             let detail = format!("a majority has another hash at revision {}", mismatch.hash.revision);
-            node.quarantine(Evidence::Hash, detail);
+            node.quarantine(Quarantine::new(Evidence::Hash, detail));
         }
     };
-    // Checksums that were computed from the file include any damage that it already had.
-    if node.backend().rebuilt_checksums().is_some() && node.store().revision() > 1 {
+    let after_rebuild = async {
+        // Checksums that were computed from the file include any damage that it already had.
+        if node.backend().rebuilt_checksums().is_none() || node.store().revision() <= 1 {
+            return;
+        }
         while node.progress().current_at().is_none() {
             tokio::time::sleep(node.limits().election / 4).await;
         }
-        check_own(&mut CorruptionCheck::new(Kind::Own { is_full: true })).await;
-    }
-    let mut check = CorruptionCheck::new(Kind::Own { is_full: false });
-    loop {
-        tokio::time::sleep(interval).await;
-        check_own(&mut check).await;
-    }
+        let (mut check, mut pause) = (CorruptionCheck::new(Kind::Own { is_full: true }), node.limits().election);
+        while !check.has_verdict() {
+            let started = Instant::now();
+            check_own(&mut check).await;
+            // Each attempt makes all members read their whole databases.
+            pause = pause.max(5 * started.elapsed()).saturating_mul(2);
+            tokio::time::sleep(pause).await;
+        }
+    };
+    let after_compactions = async {
+        let mut check = CorruptionCheck::new(Kind::Own { is_full: false });
+        loop {
+            tokio::time::sleep(interval).await;
+            check_own(&mut check).await;
+        }
+    };
+    tokio::join!(after_rebuild, after_compactions);
 }
 
 /// Runs a check to its [`Step::Done`].

@@ -8,6 +8,7 @@ use member::repair::{Evidence, Files, Obstacle, Quarantine, Situation, plan};
 use telemetry::log::{self, display, error_field, field};
 
 use crate::node::Node;
+use crate::peer_client::healing::JoinRequest;
 
 /// How often damage that a read has found is noticed, if the reader itself does not report it.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -18,12 +19,6 @@ const MAX_RETRY_DOUBLINGS: u32 = 8;
 
 pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-/// The time since the last repair. A failure to read it counts as a repair just now.
-pub fn since_last_repair(files: &Files) -> Option<Duration> {
-    let now = unix_time();
-    files.last_repair(now).unwrap_or(Some(now)).map(|last| now.saturating_sub(last))
 }
 
 /// Logs why a quarantined member stays as it is.
@@ -57,44 +52,85 @@ pub async fn monitor(node: Arc<Node>, config: Config, files: Files, restarts: u3
     let delay = restarts
         .checked_sub(1)
         .map(|earlier| RETRY_DELAY * (1 << earlier.min(MAX_RETRY_DOUBLINGS)));
-    let (mut recorded, mut logged) = (None, None);
+    let (found_at, mut recorded, mut logged, mut refusal) = (unix_time(), None, None, None);
     loop {
         node.notice_damage();
         let Some(quarantine) = state.borrow_and_update().clone() else {
             return;
         };
-        // A restart checks the WAL itself, and a later snapshot may make the damaged part obsolete.
-        if recorded.replace(quarantine.evidence) != Some(quarantine.evidence) && quarantine.evidence != Evidence::Wal {
-            record(&files, &quarantine).await;
+        if let Some(lasting) = quarantine.lasting().filter(|lasting| recorded.as_ref() != Some(lasting)) {
+            record(&files, recorded.insert(lasting)).await;
         }
-        let (ids, timeout) = ((node.cluster_id(), node.member_id()), node.limits().election);
-        let members = node.peers().survey(node.cluster().members(), ids, timeout).await;
-        let task_files = files.clone();
-        let since = tokio::task::spawn_blocking(move || since_last_repair(&task_files)).await;
-        let situation = Situation {
-            local: node.member_id(),
-            evidence: quarantine.evidence,
-            is_allowed: match quarantine.evidence {
-                Evidence::Wal => config.auto_join,
-                _ => config.feature_gates.is_on("SelfRepair"),
-            },
-            since_last_repair: since.unwrap_or(Some(Duration::ZERO)),
-            members: &members,
-        };
-        match plan(&situation) {
-            Ok(_) if delay.is_none_or(|delay| node.now() >= delay) => {
-                if quarantine.evidence == Evidence::Wal {
-                    record(&files, &quarantine).await;
+        match decide(&node, &config, &files, quarantine.evidence, found_at).await {
+            Ok(()) if delay.is_some_and(|delay| node.now() < delay) => {}
+            Ok(()) => match prepare(&node, &config, &files, &quarantine).await {
+                Ok(()) => {
+                    log::warn(
+                        "restarting this member to repair it",
+                        &[field("evidence", quarantine.evidence.name())],
+                    );
+                    return node.restart();
                 }
-                log::warn(
-                    "restarting this member to repair it",
-                    &[field("evidence", quarantine.evidence.name())],
-                );
-                return node.restart();
-            }
+                Err(reason) if refusal.as_ref() == Some(&reason) => {}
+                Err(reason) => log::warn("waiting to repair this member", &[field("reason", &*refusal.insert(reason))]),
+            },
             Err(obstacle) if logged.replace(obstacle) != Some(obstacle) => log_obstacle(obstacle, &config),
-            _ => {}
+            Err(_) => {}
         }
         tokio::time::sleep(PLAN_INTERVAL).await;
     }
+}
+
+async fn decide(
+    node: &Node,
+    config: &Config,
+    files: &Files,
+    evidence: Evidence,
+    found_at: Duration,
+) -> Result<(), Obstacle> {
+    let files = files.clone();
+    let since = tokio::task::spawn_blocking(move || files.since_last_repair(found_at)).await;
+    let situation = Situation {
+        local: node.member_id(),
+        evidence,
+        is_allowed: match evidence {
+            Evidence::Wal => config.auto_join,
+            _ => config.feature_gates.is_on("SelfRepair"),
+        },
+        since_last_repair: since.unwrap_or(Some(Duration::ZERO)),
+        members: &[],
+    };
+    // Any other obstacle is local, and needs no probes.
+    if let Some(obstacle) = plan(&situation).err().filter(|obstacle| *obstacle != Obstacle::NotListed) {
+        return Err(obstacle);
+    }
+    let (ids, timeout) = ((node.cluster_id(), node.member_id()), node.limits().election);
+    let members = node.peers().survey(node.cluster().members(), ids, timeout).await;
+    plan(&Situation {
+        members: &members,
+        ..situation
+    })
+    .map(drop)
+}
+
+/// A member cannot start on a damaged WAL again, so it gives that up only once a leader would replace it.
+async fn prepare(node: &Node, config: &Config, files: &Files, quarantine: &Quarantine) -> Result<(), String> {
+    if quarantine.evidence != Evidence::Wal {
+        return Ok(());
+    }
+    if node.leads() {
+        return Err("this member still leads".to_owned());
+    }
+    let request = JoinRequest {
+        name: config.name.clone(),
+        peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+        is_trial: true,
+        ..JoinRequest::default()
+    };
+    let members = node.cluster().members();
+    node.peers()
+        .ask_to_join((node.cluster_id(), &members), &request, node.limits().request_timeout)
+        .await?;
+    record(files, quarantine).await;
+    Ok(())
 }

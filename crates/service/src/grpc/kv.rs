@@ -98,11 +98,11 @@ async fn range_local(
     };
     let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
     let (first, cursor) = (Encoded::from_chunks(first), Arc::new(cursor));
-    let (missing, pool) = (len - first.len(), node.pools().reads.clone());
+    let (missing, pool, owner) = (len - first.len(), node.pools().reads.clone(), node.clone());
     let chunks = Regenerator::in_chunks(move |offset| {
-        let (pool, cursor) = (pool.clone(), cursor.clone());
+        let (pool, cursor, node) = (pool.clone(), cursor.clone(), owner.clone());
         Box::pin(async move {
-            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(store_error);
+            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(|error| node.read_error(error));
             pool.run(client, read)
                 .await
                 .flatten()
@@ -249,7 +249,7 @@ fn stream_message(node: &Arc<Node>, client: Client, chunk: mvcc::RangeChunk) -> 
     }
     let len = response.len();
     let read = move |task_node: &Node| {
-        let found = task_node.store().range(&request).map_err(store_error)?;
+        let found = task_node.store().range(&request).map_err(|error| task_node.read_error(error))?;
         Ok(encode_chunk(header, found.kvs, end.clone()))
     };
     response.regenerable(len, reencoder(node.clone(), client, read))

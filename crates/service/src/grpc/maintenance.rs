@@ -20,7 +20,7 @@ use super::decode;
 use super::kv::unexpected_response;
 use super::streams::{Requests, Responses};
 use crate::auth::Caller;
-use crate::node::{Node, storage_version, store_error};
+use crate::node::{Node, storage_version};
 
 fn unknown_error(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unknown, error.to_string())
@@ -120,7 +120,7 @@ pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<
     let task_node = node.clone();
     let scan = move || {
         let (node, started) = (task_node, Instant::now());
-        let response = node.store().hash_kv(request.revision).map_err(store_error)?;
+        let response = node.store().hash_kv(request.revision).map_err(|error| node.read_error(error))?;
         node.metrics().mvcc_hash_rev_duration_seconds.observe_duration(started.elapsed());
         Ok(Encoded::message(&pb::HashKvResponse {
             header: Some(node.header(0)),

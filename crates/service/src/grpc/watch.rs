@@ -202,14 +202,11 @@ async fn poll(
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
     let polled = poll_hub(node, caller, stream, header, ready).await?;
-    // An event lacks its previous value if that is damaged. The client resumes at a member that has it.
-    if (polled.is_err() || !ready.is_empty()) && node.notice_damage() {
-        node.check_trusted()?;
-        if let Some(damage) = node.backend().damage().filter(|_| polled.is_err() || node.has_other_voters()) {
-            return Err(node.damage_error(damage));
-        }
-    }
-    polled.map_err(|error| Status::new(Code::Unknown, error.to_string()))
+    node.check_trusted()?;
+    polled.map_err(|error| match node.notice_damage() {
+        true => node.damage_error(error),
+        false => Status::new(Code::Unknown, error.to_string()),
+    })
 }
 
 async fn poll_hub(

@@ -140,7 +140,12 @@ impl Node {
         } else {
             self.with_guards(|guards| guards.successor())
         };
-        let Some(target) = target else { return };
+        let Some(target) = target else {
+            if self.has_other_voters() {
+                log::warn("skipped the leadership transfer: no other voter is known to be able to lead", &[]);
+            }
+            return;
+        };
         if !self.transfer(target, self.limits.request_timeout).await {
             log::warn(
                 "leadership transfer failed",

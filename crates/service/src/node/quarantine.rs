@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use api::pb::etcdserverpb::Compare;
 use api::pb::etcdserverpb::compare::CompareTarget;
+use api::pb::etcdserverpb::request_op::Request as Operation;
+use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
 use api::{Code, Status};
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;
@@ -25,25 +26,18 @@ pub(super) struct Quarantined {
 
 impl Node {
     /// Quarantines this member, unless it already is for as strong a reason.
-    pub(crate) fn quarantine(&self, evidence: Evidence, detail: impl ToString) {
-        let detail = detail.to_string();
+    pub(crate) fn quarantine(&self, found: Quarantine) {
         let quarantined = &self.quarantined;
         let is_new = quarantined.state.send_if_modified(|state| {
-            let is_new = state.as_ref().is_none_or(|known| known.evidence < evidence);
-            if is_new {
-                *state = Some(Quarantine {
-                    evidence,
-                    detail: detail.clone(),
-                });
-            }
-            is_new
+            let all = Some(state.clone().map_or_else(|| found.clone(), |known| known.with(found.clone())));
+            std::mem::replace(state, all) != *state
         });
         if is_new {
             quarantined.is_set.store(true, Ordering::Release);
-            quarantined.is_distrusted.fetch_or(evidence == Evidence::Hash, Ordering::AcqRel);
-            self.metrics.quarantined.with(&[evidence.name()]).set(1);
+            quarantined.is_distrusted.fetch_or(found.is_distrusted, Ordering::AcqRel);
+            self.metrics.quarantined.with(&[found.evidence.name()]).set(1);
             let id = field("local-member-id", self.member_id().to_string());
-            let fields = [id, field("evidence", evidence.name()), field("detail", detail)];
+            let fields = [id, field("evidence", found.evidence.name()), field("detail", found.detail)];
             log::error("this member's data is damaged, and it is quarantined", &fields);
             self.raft.send(RaftCommand::Input(Input::Quarantine));
         }
@@ -52,7 +46,7 @@ impl Node {
     /// Quarantines this member if any read has found damage. Returns whether it is quarantined.
     pub(crate) fn notice_damage(&self) -> bool {
         if let Some(detail) = self.backend().damage() {
-            self.quarantine(Evidence::Database, detail);
+            self.quarantine(Quarantine::new(Evidence::Database, detail));
         }
         self.quarantined.is_set.load(Ordering::Acquire)
     }
@@ -102,9 +96,16 @@ impl Node {
     /// Refuses a write that this member could not apply.
     pub(super) fn check_applicable(&self, request: &Request) -> Result<(), Status> {
         let reads_pair = |compare: &Compare| matches!(compare.target(), CompareTarget::Value | CompareTarget::Lease);
+        let keeps_pair = |put: &PutRequest| put.ignore_value || put.ignore_lease;
+        let may_read_pair = |operation: &RequestOp| match &operation.request {
+            Some(Operation::RequestPut(put)) => keeps_pair(put),
+            other => matches!(other, Some(Operation::RequestTxn(_))),
+        };
         let depends_on_pair = match request {
-            Request::Put(put) => put.ignore_value || put.ignore_lease,
-            Request::Txn(txn) => txn.compare.iter().any(reads_pair),
+            Request::Put(put) => keeps_pair(put),
+            Request::Txn(txn) => {
+                txn.compare.iter().any(reads_pair) || txn.success.iter().chain(&txn.failure).any(may_read_pair)
+            }
             _ => false,
         };
         // A member without peers could never get past such an entry, so it does not wait for known damage.

@@ -10,6 +10,7 @@ use backend::schema::StoredMember;
 use bytes::Bytes;
 use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
 use net::dial::Dialler;
 use net::fetch::{Call, CallError, Client, FullResponse};
@@ -29,6 +30,18 @@ pub struct RemoteCluster {
     pub id: ClusterId,
     /// Sorted by ID.
     pub members: Vec<Member>,
+    /// See [`ExistingCluster::is_restored`].
+    pub is_restored: bool,
+}
+
+impl From<RemoteCluster> for ExistingCluster {
+    fn from(remote: RemoteCluster) -> ExistingCluster {
+        ExistingCluster {
+            cluster_id: remote.id,
+            members: remote.members,
+            is_restored: remote.is_restored,
+        }
+    }
 }
 
 /// The response of `/version`.
@@ -156,6 +169,7 @@ impl Peers {
             .ok_or_else(|| CallError::Answer(format!("{url}: no cluster id in the header of /members")))?;
         Ok(RemoteCluster {
             id: ClusterId(id),
+            is_restored: response.headers.contains_key(super::healing::RESTORED),
             members: members_from_json(&response.body).map_err(|error| CallError::Answer(format!("{url}: {error}")))?,
         })
     }

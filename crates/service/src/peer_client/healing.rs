@@ -22,6 +22,8 @@ pub const PROMOTE_PATH: &str = "/members/join/promote";
 pub const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
 /// In those responses too, if the process has no data.
 pub const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
+/// In the response to `/members`; see [`RemoteCluster::is_restored`].
+pub const RESTORED: HeaderName = HeaderName::from_static("quorate-restored");
 
 /// A request about one member of the cluster.
 #[derive(Clone, PartialEq, Message)]
@@ -56,6 +58,9 @@ pub struct JoinRequest {
     /// The value of [`APPLICANT`] at those URLs.
     #[prost(string, tag = "3")]
     pub applicant: String,
+    /// A running member asks whether it would be admitted. Nothing changes.
+    #[prost(bool, tag = "4")]
+    pub is_trial: bool,
 }
 
 impl Peers {
@@ -75,6 +80,28 @@ impl Peers {
             StatusCode::NOT_FOUND => Err(CallError::Answer(format!("{url} runs etcd or an earlier release"))),
             _ => Err(CallError::Answer(format!("{url}: {}", response.text()))),
         }
+    }
+
+    /// Asks the voters to admit an applicant, because the membership does not say which of them leads. Returns the
+    /// leader's response.
+    pub(crate) async fn ask_to_join(
+        &self,
+        (cluster, members): (ClusterId, &[Member]),
+        request: &JoinRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        let voters = members.iter().filter(|member| !member.is_learner);
+        let urls = voters
+            .flat_map(|member| &member.peer_urls)
+            .filter(|url| !request.peer_urls.contains(url));
+        let mut reasons = Vec::new();
+        for url in urls.cloned().collect::<Vec<_>>() {
+            match self.post_healing(&url, (cluster, JOIN_PATH), request, timeout).await {
+                Ok(response) => return Ok(response),
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        Err(format!("no leader admits this member ({})", reasons.join("; ")))
     }
 
     /// A header of the response that a waiting process gives to any request.

@@ -19,6 +19,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use super::healing::Healing;
+use crate::peer_client::healing::RESTORED;
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
@@ -117,7 +118,11 @@ impl PeerEndpoints {
         if let Err(rejection) = require_method(method, Method::GET, "GET") {
             return *rejection;
         }
-        self.with_cluster_id(response::ok("application/json", Body::full(members_json(&self.member.members()))))
+        let mut response = response::ok("application/json", Body::full(members_json(&self.member.members())));
+        if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
+            response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
+        }
+        self.with_cluster_id(response)
     }
 
     async fn promote(&self, method: &Method, id: &str, token: Option<Bytes>) -> Response<Body> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::pb::raftpb::Message;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use member::bootstrap::{ExistingCluster, FirstContact, OpenError};
+use member::bootstrap::{FirstContact, OpenError};
 use member::replicate::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -21,6 +21,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Peers are asked this often, and sooner when one sends a message.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
+/// After enough confirmations, a slower peer has this long to object.
+const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct Gate {
@@ -75,13 +77,16 @@ impl Gate {
                 others.flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
             let ask = async |(id, url): (_, String)| (id, node.peers().members(&url, CALL_TIMEOUT).await);
             let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
-            while let Some((id, response)) = responses.next().await {
+            let mut timeout = CALL_TIMEOUT;
+            while let Ok(Some((id, response))) = tokio::time::timeout(timeout, responses.next()).await {
                 let Ok(remote) = response else { continue };
-                let (cluster_id, members) = (remote.id, remote.members);
-                contact.hear(id, &ExistingCluster { cluster_id, members })?;
+                contact.hear(id, &remote.into())?;
                 if contact.is_confirmed() {
-                    return Ok(());
+                    timeout = OBJECTION_TIMEOUT;
                 }
+            }
+            if contact.is_confirmed() {
+                break;
             }
             tokio::time::sleep(MIN_INTERVAL).await;
             let _ = tokio::time::timeout(POLL_INTERVAL, self.arrived.notified()).await;

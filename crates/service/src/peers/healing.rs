@@ -44,6 +44,8 @@ pub(crate) struct Healing {
     /// The feature gate `SelfRepair`.
     donates: bool,
     admits: bool,
+    /// See `member::bootstrap::Opened::is_restored`.
+    pub is_restored: bool,
     loans: Arc<Semaphore>,
     loan: Arc<Mutex<Option<Loan>>>,
     /// Held during an admission, so that applicants take turns.
@@ -55,11 +57,12 @@ fn text(status: Status) -> String {
 }
 
 impl Healing {
-    pub fn new(node: Arc<Node>, config: &Config) -> Healing {
+    pub fn new(node: Arc<Node>, config: &Config, is_restored: bool) -> Healing {
         Healing {
             node,
             donates: config.feature_gates.is_on("SelfRepair"),
             admits: config.auto_join,
+            is_restored,
             loans: Arc::new(Semaphore::new(1)),
             loan: Arc::default(),
             admissions: tokio::sync::Mutex::default(),
@@ -67,7 +70,9 @@ impl Healing {
     }
 
     pub fn serves(&self, path: &str) -> bool {
-        self.donates && [REPAIR_PATH, IMAGE_PATH].contains(&path) || [JOIN_PATH, PROMOTE_PATH].contains(&path)
+        // A 404 would make a quarantined member pass for a working one that offers no copy.
+        let responds = || self.donates || self.node.notice_damage();
+        [REPAIR_PATH, IMAGE_PATH].contains(&path) && responds() || [JOIN_PATH, PROMOTE_PATH].contains(&path)
     }
 
     pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
@@ -184,7 +189,7 @@ impl Healing {
             return Err("the request lacks a name or a peer URL".to_owned());
         }
         // Otherwise a process with a copy of a member's flags could remove that member.
-        for url in &request.peer_urls {
+        for url in request.peer_urls.iter().filter(|_| !request.is_trial) {
             if node.peers().waiting_header(url, APPLICANT, CALLBACK_TIMEOUT).await.as_ref() != Some(&request.applicant)
             {
                 return Err(format!("the leader does not reach this process at {url}"));
@@ -203,6 +208,7 @@ impl Healing {
             node.read_index().await.map_err(text)?;
             let members = node.cluster().members();
             match admissions.next(&applicant, &members, node.max_learners(), node.now())? {
+                _ if request.is_trial => return Ok(Bytes::new()),
                 Admit::Done => return Ok(members_json(&members)),
                 Admit::Remove(former) => {
                     node.remove_member(former).await.map_err(text)?;

@@ -116,18 +116,14 @@ async fn fetch(peers: &Peers, urls: &[String]) -> Result<RemoteCluster, &'static
 
 /// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because bootstrap compares
 /// URLs as text.
-fn with_configured_urls(cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
+fn with_configured_urls(mut cluster: RemoteCluster, initial: &InitialCluster) -> ExistingCluster {
     let deadline = Instant::now() + config::RESOLVE_DEADLINE;
-    let mut members = cluster.members;
-    for member in &mut members {
+    for member in &mut cluster.members {
         if let Some(urls) = initial.same_urls(&member.peer_urls, deadline, config::log_resolving) {
             member.peer_urls = urls;
         }
     }
-    ExistingCluster {
-        cluster_id: cluster.id,
-        members,
-    }
+    cluster.into()
 }
 
 /// The timeout of the downgrade query. It is short, because the query needs a quorum that may not exist.

@@ -24,6 +24,7 @@ use crate::background::repair::unix_time;
 use crate::node::Node;
 use crate::peers::Peers;
 use crate::peers::first_contact::Gate;
+use crate::peers::healing::Healing;
 use crate::peers::removal::RemovalMonitor;
 use crate::peers::transport::{MemberHost, PeerTransport};
 use crate::report::{self, changes};
@@ -42,6 +43,7 @@ pub struct Assembled {
     pub settings: Settings,
     pub files: Files,
     pub gate: Arc<Gate>,
+    pub healing: Healing,
     /// For an initial member that has not been confirmed: the record of that, and the number of initial members.
     pub unconfirmed: Option<(Unconfirmed, usize)>,
 }
@@ -66,7 +68,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     }
     let config = &prepared.config;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
-    let queues = Queues::new();
+    let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
     report::register(node.metrics(), &node, &config.feature_gates);
     report::fitness::register(node.metrics(), config);
@@ -91,6 +93,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         added.map_err(|error| RunError::Peers(error.to_string()))?;
     }
     Ok(Assembled {
+        healing: Healing::new(node.clone(), config, is_restored),
         prepared,
         node,
         transport,
@@ -117,8 +120,8 @@ fn report_damage(node: &Node, files: &Files, quarantine: Option<Quarantine>) -> 
     }
     let last_repair = files.last_repair(unix_time())?.unwrap_or_default();
     node.metrics().last_repair_timestamp_seconds.set(last_repair.as_secs() as i64);
-    if let Some(Quarantine { evidence, detail }) = quarantine {
-        node.quarantine(evidence, detail);
+    if let Some(quarantine) = quarantine {
+        node.quarantine(quarantine);
     }
     Ok(())
 }

@@ -1,9 +1,8 @@
 //! Startup with `--auto-join` and without usable data: drives `member::join` until this member may start.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use config::InitialCluster;
 use config::startup::Prepared;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue};
@@ -16,8 +15,8 @@ use telemetry::log::{self, field};
 use super::RunError;
 use super::open::Sockets;
 use super::waiting::Waiting;
-use crate::peer_client::calls::{RemoteCluster, members_from_json};
-use crate::peer_client::healing::{APPLICANT, EMPTY, JOIN_PATH, JoinRequest};
+use crate::peer_client::calls::members_from_json;
+use crate::peer_client::healing::{APPLICANT, EMPTY, JoinRequest};
 use crate::peers::{Peers, join};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -41,10 +40,23 @@ pub async fn negotiate(
         name: config.name.clone(),
         peer_urls: config.peer_urls.clone(),
         applicant: applicant.to_string(),
+        is_trial: false,
     };
+    let others = initial.members().iter().filter(|(name, _)| **name != config.name);
+    let listed: Vec<(String, Vec<String>)> = others
+        .map(|(name, urls)| (name.clone(), urls.iter().map(ToString::to_string).collect()))
+        .collect();
+    let listens_until = Instant::now() + config.election();
     loop {
-        let others = initial.members().keys().filter(|name| **name != config.name);
-        let answers = join_all(others.map(async |name| (name.clone(), probe(peers, &initial, name).await))).await;
+        let mut answers = probe_all(peers, &listed).await;
+        if next_step(config, data, &answers) == (Step::Form { is_first: true }) {
+            if Instant::now() < listens_until {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            let callers: Vec<_> = waiting.callers().into_iter().map(|url| (url.clone(), vec![url])).collect();
+            answers.extend(probe_all(peers, &callers).await);
+        }
         let (reason, pause) = match next_step(config, data, &answers) {
             Step::Form { is_first } => match check_backup(prepared, is_first).await {
                 Ok(()) => {
@@ -54,10 +66,17 @@ pub async fn negotiate(
                 Err(reason) => (reason, BACKUP_RETRY_INTERVAL),
             },
             Step::Start(cluster) => return start(peers, config, cluster).await,
-            Step::Ask(cluster) => match ask(peers, &cluster, &request, config.request_timeout()).await {
-                Ok(members) => return start(peers, config, ExistingCluster { members, ..cluster }).await,
-                Err(reason) => (reason, 4 * RETRY_INTERVAL),
-            },
+            Step::Ask(cluster) => {
+                let asked =
+                    peers.ask_to_join((cluster.cluster_id, &cluster.members), &request, config.request_timeout());
+                match asked
+                    .await
+                    .and_then(|members| members_from_json(&members).map_err(|error| error.to_string()))
+                {
+                    Ok(members) => return start(peers, config, ExistingCluster { members, ..cluster }).await,
+                    Err(reason) => (reason, 4 * RETRY_INTERVAL),
+                }
+            }
             Step::Wait(reason) => (reason, RETRY_INTERVAL),
         };
         waiting.explain("waiting to join a cluster", &reason);
@@ -76,49 +95,32 @@ async fn start(peers: &Peers, config: &mut bootstrap::Config, cluster: ExistingC
     Ok(())
 }
 
-async fn probe(peers: &Peers, initial: &InitialCluster, name: &str) -> Answer {
-    let existing = |RemoteCluster { id, members }| ExistingCluster { cluster_id: id, members };
-    for url in initial.members()[name].iter().map(ToString::to_string) {
-        match peers.members(&url, PROBE_TIMEOUT).await {
+/// Each member has a name and its peer URLs.
+async fn probe_all(peers: &Peers, members: &[(String, Vec<String>)]) -> Vec<(String, Answer)> {
+    join_all(members.iter().map(async |(name, urls)| (name.clone(), probe(peers, urls).await))).await
+}
+
+async fn probe(peers: &Peers, urls: &[String]) -> Answer {
+    for url in urls {
+        match peers.members(url, PROBE_TIMEOUT).await {
             Ok(remote) => {
                 let has_run = remote.members.iter().any(|member| !member.client_urls.is_empty());
                 // The member responds to this only after a linearizable read.
                 if has_run
-                    && peers.downgrade_enabled(&url, PROBE_TIMEOUT).await.is_ok()
-                    && let Ok(remote) = peers.members(&url, PROBE_TIMEOUT).await
+                    && peers.downgrade_enabled(url, PROBE_TIMEOUT).await.is_ok()
+                    && let Ok(remote) = peers.members(url, PROBE_TIMEOUT).await
                 {
-                    return Answer::Current(existing(remote));
+                    return Answer::Current(remote.into());
                 }
-                return Answer::Member(existing(remote));
+                return Answer::Member(remote.into());
             }
-            Err(CallError::Answer(_)) if peers.waiting_header(&url, EMPTY, PROBE_TIMEOUT).await.is_some() => {
+            Err(CallError::Answer(_)) if peers.waiting_header(url, EMPTY, PROBE_TIMEOUT).await.is_some() => {
                 return Answer::Empty;
             }
             Err(_) => {}
         }
     }
     Answer::Silent
-}
-
-/// Only the leader admits, and the membership does not say which member that is.
-async fn ask(
-    peers: &Peers,
-    cluster: &ExistingCluster,
-    request: &JoinRequest,
-    timeout: Duration,
-) -> Result<Vec<Member>, String> {
-    let voters = cluster.members.iter().filter(|member| !member.is_learner);
-    let urls = voters
-        .flat_map(|member| &member.peer_urls)
-        .filter(|url| !request.peer_urls.contains(url));
-    let mut reasons = Vec::new();
-    for url in urls {
-        match peers.post_healing(url, (cluster.cluster_id, JOIN_PATH), request, timeout).await {
-            Ok(members) => return members_from_json(&members).map_err(|error| format!("{url}: {error}")),
-            Err(error) => reasons.push(error.to_string()),
-        }
-    }
-    Err(format!("no leader admits this member ({})", reasons.join("; ")))
 }
 
 /// Empty members beside a backup have lost their data, and must not serve an empty cluster in its place.

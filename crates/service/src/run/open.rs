@@ -8,7 +8,7 @@ use config::startup::Prepared;
 use config::{Config, InitialCluster, discovery};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
 use member::join::Data;
-use member::repair::{Evidence, Files, Quarantine};
+use member::repair::{Attempt, Evidence, Files, Quarantine, Remedy};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
@@ -16,7 +16,7 @@ use world::{Clock, DynDisk};
 
 use super::{RunError, auto_join, repair};
 use crate::background::corruption;
-use crate::background::repair::{since_last_repair, unix_time};
+use crate::background::repair::unix_time;
 use crate::peers::{Dialler, Peers, join, preflight};
 
 /// Bound listeners, each with its URL.
@@ -143,46 +143,43 @@ async fn open_or_heal(
     loop {
         let opened = open_directory(disk, prepared, config, clock, peers).await;
         let found = match &opened {
-            Ok(member) => bootstrap::repair::quarantine_of(member, &files).map_err(config.disk_error())?,
-            Err(RunError::Open(error)) => error.evidence().map(|evidence| Quarantine {
-                evidence,
-                detail: error.to_string(),
-            }),
+            Ok(member) => bootstrap::repair::quarantine_of(member, &files, unix_time()).map_err(config.disk_error())?,
+            Err(RunError::Open(error)) => error.quarantine(),
             Err(_) => None,
         };
         let Some(mut found) = found else { return Ok((opened?, None)) };
-        let has_log = bootstrap::has_log(disk, config)?;
-        let has_new_checksums = opened.as_ref().is_ok_and(|member| member.backend.rebuilt_checksums().is_some());
-        if has_new_checksums && found.evidence == Evidence::Database {
-            // They include the damage. Unless the repair below succeeds, no read may be trusted.
-            let unverifiable = Quarantine {
-                evidence: Evidence::Hash,
-                detail: format!("{}; the checksums were lost since", found.detail),
-            };
-            files.record(&unverifiable, unix_time()).map_err(config.disk_error())?;
-            if !may_repair {
-                found = unverifiable;
-            }
-        }
-        if found.evidence == Evidence::Database && has_log && std::mem::take(&mut may_repair) {
-            // A member that can start must not keep its vote from the others, and repairs itself later.
-            let patience = if opened.is_ok() { Duration::ZERO } else { config.request_timeout() };
-            drop(opened);
-            match repair::replace_database(host, (disk, config), &found, patience).await {
-                Err(RunError::Open(error)) if may_join && error.evidence().is_some() => {
-                    found.detail = error.to_string()
+        let attempt = Attempt {
+            is_open: opened.is_ok(),
+            has_log: bootstrap::has_log(disk, config)?,
+            may_repair,
+            may_join,
+        };
+        match Remedy::choose(found.evidence, attempt) {
+            Remedy::None => return Ok((opened?, Some(found))),
+            Remedy::JoinAgain => {}
+            Remedy::ReplaceDatabase => {
+                // A member that can start must not keep its vote from the others, and repairs itself later.
+                let patience = if attempt.is_open {
+                    Duration::ZERO
+                } else {
+                    config.request_timeout()
+                };
+                may_repair = false;
+                drop(opened);
+                match repair::replace_database(host, (disk, config), &found, patience).await {
+                    Err(RunError::Open(error)) if may_join && error.evidence().is_some() => {
+                        found.detail = error.to_string()
+                    }
+                    _ => continue,
                 }
-                _ => continue,
             }
-        } else if opened.is_ok() || !may_join || found.evidence == Evidence::Database && has_log {
-            return Ok((opened?, Some(found)));
         }
         (found.evidence, may_join) = (Evidence::Wal, false);
         log::error(
             "this member's data is unusable, so it must join under a new ID",
             &[field("detail", &found.detail)],
         );
-        let since_last_repair = since_last_repair(&files);
+        let since_last_repair = files.since_last_repair(unix_time());
         auto_join::negotiate(host, config, Data::Unusable { since_last_repair }).await?;
         files.set_everything_aside(&found, unix_time()).map_err(config.disk_error())?;
         log::warn(

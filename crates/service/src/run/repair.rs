@@ -17,7 +17,7 @@ use world::DynDisk;
 use super::RunError;
 use super::open::Sockets;
 use super::waiting::Waiting;
-use crate::background::repair::{log_obstacle, since_last_repair, unix_time};
+use crate::background::repair::{log_obstacle, unix_time};
 use crate::peer_client::healing::{IMAGE_PATH, MemberRequest, Offer, REPAIR_PATH};
 use crate::peers::Peers;
 
@@ -63,7 +63,7 @@ pub async fn replace_database(
             local: identity.member,
             evidence: quarantine.evidence,
             is_allowed: prepared.config.feature_gates.is_on("SelfRepair"),
-            since_last_repair: since_last_repair(&files),
+            since_last_repair: files.since_last_repair(unix_time()),
             members: &members,
         };
         let donor = match plan(&situation) {

@@ -22,7 +22,6 @@ use crate::background;
 use crate::backup::{self, Backup};
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
-use crate::peers::healing::Healing;
 use crate::peers::transport::{PeerListenerConfig, PeerTransport, listen};
 use crate::peers::{NodeMember, PeerEndpoints, preflight, removal};
 use crate::threads::{self, Settings, Threads};
@@ -69,6 +68,7 @@ impl RunningMember {
             settings,
             files,
             gate,
+            healing,
             unconfirmed,
         } = assembled;
         let (config, peer_runtime) = (&prepared.config, transport.runtime());
@@ -80,7 +80,7 @@ impl RunningMember {
             node.metrics().watch_runtime(runtime);
         }
         let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
-        let endpoints = Arc::new(endpoints.with_healing(Healing::new(node.clone(), config)));
+        let endpoints = Arc::new(endpoints.with_healing(healing));
         let verify_client_san = !config.peer_skip_client_san_verification;
         let listener_config =
             PeerListenerConfig::new(transport.raft().clone(), endpoints, prepared.tls.peers.clone(), verify_client_san);

@@ -1,12 +1,14 @@
 //! Responds on the peer and metrics ports while the process waits to join or repairs itself, and has no member yet.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use config::startup::Prepared;
 use http::{HeaderMap, Response, StatusCode};
 use net::accept::{self, Admission, ConnectionLimiter, Incoming};
+use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::watch;
 
@@ -14,11 +16,39 @@ use super::open::Sockets;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONNECTIONS: u64 = 64;
+const MAX_CALLERS: usize = 16;
+/// A member that lists this one tries to connect ten times a second.
+const CALLER_MEMORY: Duration = Duration::from_secs(10);
+
+/// The peer URLs of the members that have tried to open a Raft connection, each with the time of the last attempt.
+#[derive(Default)]
+struct Callers(Mutex<BTreeMap<String, Instant>>);
+
+impl Callers {
+    fn note(&self, headers: &HeaderMap) {
+        let urls = headers.get("x-peerurls").and_then(|urls| urls.to_str().ok()).unwrap_or_default();
+        let mut callers = self.0.lock();
+        for url in urls.split(',').filter(|url| !url.is_empty()) {
+            if callers.len() < MAX_CALLERS || callers.contains_key(url) {
+                callers.insert(url.to_owned(), Instant::now());
+            }
+        }
+    }
+}
+
+/// What the connections of one listener share.
+struct Port {
+    admission: Admission,
+    headers: HeaderMap,
+    reason: watch::Receiver<String>,
+    callers: Arc<Callers>,
+}
 
 /// Serves until it is dropped. Later connections wait for the member.
 pub struct Waiting {
     reason: watch::Sender<String>,
     stop: watch::Sender<bool>,
+    callers: Arc<Callers>,
 }
 
 impl Waiting {
@@ -31,24 +61,38 @@ impl Waiting {
             ..Admission::of_clients(prepared.tls.peers.clone())
         };
         let for_probes = Admission::of_clients(prepared.tls.clients.clone());
+        let callers = Arc::new(Callers::default());
         let ports = [
-            (&sockets.peers, for_peers, headers),
-            (&sockets.metrics, for_probes, &HeaderMap::new()),
+            (&sockets.peers, for_peers, headers, callers.clone()),
+            (&sockets.metrics, for_probes, &HeaderMap::new(), Arc::default()),
         ];
-        for (listeners, admission, headers) in ports {
+        for (listeners, admission, headers, callers) in ports {
             for (url, listener) in listeners {
                 let admission = Admission {
                     tls: admission.tls.clone().filter(|_| url.is_secure()),
                     silence: Some(REQUEST_TIMEOUT),
                     ..admission.clone()
                 };
-                let (port, stopped) = (Arc::new((admission, headers.clone(), reason.subscribe())), stop.subscribe());
+                let port = Arc::new(Port {
+                    admission,
+                    headers: headers.clone(),
+                    reason: reason.subscribe(),
+                    callers: callers.clone(),
+                });
+                let stopped = stop.subscribe();
                 let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stopped.clone())));
                 let limiter = ConnectionLimiter::evicting(MAX_CONNECTIONS);
                 tokio::spawn(accept::accept(listener.try_clone()?, limiter, stop.subscribe(), dispatch));
             }
         }
-        Ok(Waiting { reason, stop })
+        Ok(Waiting { reason, stop, callers })
+    }
+
+    /// The peer URLs of the members that have recently tried to connect.
+    pub fn callers(&self) -> Vec<String> {
+        let mut callers = self.callers.0.lock();
+        callers.retain(|_, at| at.elapsed() < CALLER_MEMORY);
+        callers.keys().cloned().collect()
     }
 
     /// Sets the text of the responses, and logs it if it is new.
@@ -66,16 +110,18 @@ impl Drop for Waiting {
     }
 }
 
-async fn serve(
-    incoming: Incoming,
-    port: Arc<(Admission, HeaderMap, watch::Receiver<String>)>,
-    mut stop: watch::Receiver<bool>,
-) {
-    let (admission, headers, reason) = &*port;
+async fn serve(incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
+    let Port {
+        admission,
+        headers,
+        reason,
+        callers,
+    } = &*port;
     let Some(connection) = incoming.handshake(admission, &mut stop).await else {
         return;
     };
-    let answer = |path: &str| {
+    let answer = |path: &str, request: &HeaderMap| {
+        callers.note(request);
         let (status, text) = match path {
             "/livez" => (StatusCode::OK, "ok\n".to_owned()),
             _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *reason.borrow())),

@@ -34,7 +34,7 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Duration) ->
                     interval
                 }
                 Progress::Damaged(found) => {
-                    node.quarantine(found.evidence, found.detail);
+                    node.quarantine(found);
                     interval
                 }
             };

@@ -11,7 +11,7 @@ use member::cluster::{Member, MemberChange};
 use member::handles::Handles;
 use member::join::{Admissions, Admit, Answer, Data, Step, next_step};
 use member::maintenance::scrub::{Progress, Scrub};
-use member::repair::{Evidence, PeerState, Quarantine, Situation, plan};
+use member::repair::{Attempt, Evidence, PeerState, Quarantine, Remedy, Situation, plan};
 use member::replicate::Input;
 use member::snapshot::{Incoming, Outgoing};
 use world::Disk;
@@ -32,11 +32,10 @@ const PAGE: usize = 4096;
 fn diagnose(disk: &SimDisk, config: &Config) -> Option<Quarantine> {
     let disk = copy(disk).dyn_disk();
     match uncounted(|| bootstrap::open(&disk, config, Duration::ZERO, 0)) {
-        Ok(opened) => repair::quarantine_of(&opened, &config.repair_files(&disk)).ok().flatten(),
-        Err(error) => error.evidence().map(|evidence| Quarantine {
-            evidence,
-            detail: error.to_string(),
-        }),
+        Ok(opened) => repair::quarantine_of(&opened, &config.repair_files(&disk), Duration::ZERO)
+            .ok()
+            .flatten(),
+        Err(error) => error.quarantine(),
     }
 }
 
@@ -109,10 +108,7 @@ impl Cluster {
         self.trace.mark(self.now, host, "is damaged: in way {}", [kind, 0, 0, 0]);
         self.damaged = Some(host);
         if kind == 0 {
-            let found = Quarantine {
-                evidence: Evidence::Database,
-                detail: "a read failed once".to_owned(),
-            };
+            let found = Quarantine::new(Evidence::Database, "a read failed once");
             if config
                 .repair_files(&self.hosts[host].disk.dyn_disk())
                 .record(&found, Duration::ZERO)
@@ -192,15 +188,16 @@ impl Cluster {
         let may_start = if is_empty {
             self.options.planted == Some(InjectedBug::EmptiedMemberVotes) || self.join_again(host, None)?
         } else {
-            match diagnose(&disk, &config) {
-                None => true,
-                Some(found)
-                    if found.evidence == Evidence::Database
-                        && bootstrap::has_log(&disk.dyn_disk(), &config).map_err(stop)? =>
-                {
-                    self.repair_database(host, &found)?
-                }
-                Some(found) => self.join_again(host, Some(found))?,
+            let attempt = Attempt {
+                is_open: false,
+                has_log: bootstrap::has_log(&disk.dyn_disk(), &config).map_err(stop)?,
+                may_repair: true,
+                may_join: true,
+            };
+            match diagnose(&disk, &config).map(|found| (Remedy::choose(found.evidence, attempt), found)) {
+                Some((Remedy::ReplaceDatabase, found)) => self.repair_database(host, &found)?,
+                Some((Remedy::JoinAgain, found)) => self.join_again(host, Some(found))?,
+                Some((Remedy::None, _)) | None => true,
             }
         };
         if !may_start {
@@ -273,6 +270,7 @@ impl Cluster {
         let cluster_at = |peer: usize| ExistingCluster {
             cluster_id: self.member_at(peer).parts.cluster_id,
             members: self.member_at(peer).parts.cluster.members(),
+            is_restored: false,
         };
         let answer = |peer: usize| match peer {
             _ if current.contains(&peer) => Answer::Current(cluster_at(peer)),

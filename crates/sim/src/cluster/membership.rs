@@ -141,7 +141,14 @@ impl Cluster {
                 let is_unstarted = |member: &Member| !member.is_started() && member.peer_urls.contains(&url);
                 match known {
                     Some((cluster_id, members)) if members.iter().any(is_unstarted) => {
-                        return self.join(host, ExistingCluster { cluster_id, members });
+                        return self.join(
+                            host,
+                            ExistingCluster {
+                                cluster_id,
+                                members,
+                                is_restored: false,
+                            },
+                        );
                     }
                     _ => add_request(url, is_learner, unix_ms(self.now)),
                 }
