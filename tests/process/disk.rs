@@ -90,11 +90,14 @@ async fn a_slow_commit_applies_backpressure() {
     // The request timeout derives from the election timeout. This one is so long that no request times out.
     let member = spec.with(&["--backend-batch-limit=100", "--election-timeout=50000"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
-    gofail(&failpoints, "PUT", "/beforeCommit", "sleep(1500)");
     let mut puts = tokio::task::JoinSet::new();
     let (mut sent, mut acknowledged, mut refused) = (0, 0, Vec::new());
+    let started = Instant::now();
     while refused.is_empty() {
         assert!(sent < MAX_PUTS, "{sent} puts and none was refused");
+        // The queue fills only during one stall, so that must be longer if this host sends slowly.
+        let stall = Duration::from_millis(1500).max(started.elapsed());
+        gofail(&failpoints, "PUT", "/beforeCommit", &format!("sleep({})", stall.as_millis()));
         for n in sent..sent + PUTS_PER_ROUND {
             let client = client.clone();
             puts.spawn(

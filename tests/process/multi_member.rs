@@ -13,6 +13,9 @@ use testkit::cluster::{
 use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
+/// With the default, a pause of a second on a busy host moves the leader, or leaves it without a known successor.
+const STABLE_LEADER: [(&str, &str); 1] = [("election-timeout", "5000")];
+
 /// Writes through one member and reads through the others, while a follower crashes, the leader crashes, and the leader
 /// shuts down.
 async fn exercise(mut cluster: Cluster) {
@@ -80,7 +83,7 @@ async fn exercise(mut cluster: Cluster) {
 #[tokio::test]
 async fn three_members_survive_single_failures() {
     let dir = tempfile::tempdir().unwrap();
-    exercise(Cluster::start(dir.path(), None)).await;
+    exercise(Cluster::start_with(dir.path(), None, &STABLE_LEADER)).await;
 }
 
 #[tokio::test]
@@ -89,7 +92,7 @@ async fn three_members_survive_single_failures_with_mtls() {
     let ca = TestCa::new();
     ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
     let dir = tempfile::tempdir().unwrap();
-    exercise(Cluster::start(dir.path(), Some(ca))).await;
+    exercise(Cluster::start_with(dir.path(), Some(ca), &STABLE_LEADER)).await;
 }
 
 #[tokio::test]
