@@ -103,6 +103,12 @@ async fn a_cluster_grows_from_one_member_to_three_and_replaces_its_founder() {
     cluster.restart(0);
     assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("value"));
     wait_for_voters(&cluster, 3, former).await;
+
+    let former = cluster.status(0).await.header.unwrap().member_id;
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.specs[0].data.join("member/wal")).unwrap();
+    cluster.restart(0);
+    wait_for_voters(&cluster, 3, former).await;
 }
 
 #[tokio::test]

@@ -294,6 +294,15 @@ async fn the_offline_tools_do_not_hide_damage() {
     let checksums = fs::read(data.join("member/checksums")).unwrap();
     assert_eq!(failures(), [true; 3]);
     assert_eq!(fs::read(data.join("member/checksums")).unwrap(), checksums);
+    let intact = fs::read(database(&cluster.specs[0])).unwrap();
+    let mut renamed = intact.clone();
+    (0..intact.len())
+        .filter(|at| intact[*at..].starts_with(b"key"))
+        .for_each(|at| renamed[at + 2] = b'x');
+    fs::write(database(&cluster.specs[0]), renamed).unwrap();
+    let refusal = etcdutl::defrag::defrag(&disk, data, log::nowhere).unwrap_err();
+    assert!(refusal.text.contains("is damaged"), "{refusal}");
+    fs::write(database(&cluster.specs[0]), intact).unwrap();
     fs::remove_file(data.join("member/checksums")).unwrap();
     assert_eq!(failures(), [false; 3]);
 }

@@ -194,6 +194,11 @@ impl Backend {
         self.slot.load().state.load().checks.as_ref()?.damage.get().cloned()
     }
 
+    /// Whether [`Backend::read_keys`] has yet to compute the checksums from the database's content.
+    pub fn lacks_checksums(&self) -> bool {
+        self.slot.load().startup.lock().as_ref().is_some_and(Startup::must_rebuild)
+    }
+
     /// Why the checksums were computed from the database's content, so that they prove nothing about earlier damage.
     pub fn rebuilt_checksums(&self) -> Option<Unusable> {
         self.slot.load().journal.get()?.1

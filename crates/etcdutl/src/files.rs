@@ -16,8 +16,8 @@ use crate::Failure;
 const INVALID: &str = "invalid database";
 /// A shorter file cannot hold both meta pages.
 const META_PAGES_BYTES: u64 = 8192;
-const ACCEPT_DAMAGE: &str = "Repair or replace this member, or use another member's data or a backup. To accept the \
-    damaged data as valid, delete member/checksums and member/quarantine in its data directory";
+const ACCEPT_DAMAGE: &str = "Start this member if its damage is gone or it can repair itself; otherwise use another \
+    member's data or a backup. To accept the damaged data as valid, delete member/checksums and member/quarantine in its data directory";
 
 /// The database of a data directory.
 pub fn database_of(data_dir: &Path) -> PathBuf {

@@ -50,8 +50,8 @@ pub enum Step {
     Wait(String),
 }
 
-/// `answers` has each other member of `--initial-cluster`, by name. Before a first [`Step::Form`], the caller must also
-/// ask any member that tries to connect: the cluster may have grown beyond that list.
+/// `answers` has each other member of `--initial-cluster`, by name. If none runs as a member, it must also have any
+/// member that tries to connect: the cluster may have grown beyond that list.
 pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
     let clusters = answers.iter().filter_map(|(_, answer)| match answer {
         Answer::Member(cluster) | Answer::Current(cluster) => Some(cluster),

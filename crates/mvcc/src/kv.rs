@@ -110,10 +110,12 @@ pub fn header_checksum(stored: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(kv.key), numbers.map(i64::to_le_bytes).as_flattened())
 }
 
-/// Names the key of a stored pair.
+/// Names the key of a stored pair, or the beginning of a long one.
 pub fn describe(stored: &[u8]) -> String {
+    const MAX_KEY_BYTES: usize = 512;
     let key = Kv::parse(stored).map(|kv| kv.key).unwrap_or_default();
-    format!("key \"{}\"", key.escape_ascii())
+    let (shown, rest) = key.split_at(key.len().min(MAX_KEY_BYTES));
+    format!("key \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }
 
 /// Decodes a stored pair. The message shares the key and value bytes.

@@ -57,6 +57,10 @@ impl Startup {
         })
     }
 
+    pub fn must_rebuild(&self) -> bool {
+        self.stored.is_err()
+    }
+
     /// `walk` passes every record of the `key` bucket to its argument, in order.
     ///
     /// # Errors

@@ -79,9 +79,10 @@ impl Survivor {
     pub fn inspect(disk: &DynDisk, dir: &Path, separate_wal: Option<&Path>) -> Result<Survivor, Failure> {
         let path = files::database_of(dir);
         files::check_unlocked(disk, &path)?;
-        let database =
-            inspect_database(disk, &path).and_then(|database| files::check_undamaged(disk, dir).map(|()| database));
-        let database = database.map_err(|failure| failure.text);
+        let database = inspect_database(disk, &path).map_err(|failure| failure.text).and_then(|database| {
+            let explain = |failure: Failure| format!("{}. {}", failure.text, failure.advice.unwrap_or_default());
+            files::check_undamaged(disk, dir).map(|()| database).map_err(explain)
+        });
         let consistent_index = database.as_ref().ok().map(|database| database.last.index);
         let wal_dir = separate_wal.map_or_else(|| wal_dir(dir), Path::to_owned);
         let (identity, own) = (identity(disk, &wal_dir), identity(disk, &self::wal_dir(dir)));

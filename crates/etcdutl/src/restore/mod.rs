@@ -65,12 +65,8 @@ pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Read
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
         Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, logger)?, None, logger)?.0),
         None => {
-            if let Some(data_dir) = restore
-                .snapshot
-                .ancestors()
-                .nth(3)
-                .filter(|_| restore.snapshot.ends_with("member/snap/db"))
-            {
+            let path = restore.snapshot.canonicalize().unwrap_or_default();
+            if let Some(data_dir) = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db")) {
                 files::check_undamaged(disk, data_dir)?;
             }
             restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready)

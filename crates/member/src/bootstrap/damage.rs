@@ -55,8 +55,9 @@ impl OpenError {
     }
 }
 
-/// A WAL that was given up must not be used again, even if what is left of it can be read.
-pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+/// A WAL that was given up must not be used again, even if what is left of it can be read. Returns any other
+/// recorded quarantine.
+pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<Option<Quarantine>, OpenError> {
     match config.repair_files(disk).quarantine().map_err(config.disk_error())? {
         Some(Quarantine {
             evidence: Evidence::Wal,
@@ -66,7 +67,7 @@ pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<()
             Evidence::Wal,
             format!("this member's WAL was found damaged ({detail}). Next step: {NEXT_STEP}"),
         ),
-        _ => Ok(()),
+        recorded => Ok(recorded),
     }
 }
 

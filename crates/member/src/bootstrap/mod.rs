@@ -220,12 +220,20 @@ fn ids_of(log: &wal::Opened) -> Result<(MemberId, ClusterId), OpenError> {
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
     prepare_dirs(disk, config, &mut notes)?;
-    damage::check_wal_is_trusted(disk, config)?;
+    let quarantine = damage::check_wal_is_trusted(disk, config)?;
     let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let is_settled = had_wal && clean_stop.is_proven();
     let (mut database, scan) = database::open(disk, config, (had_wal, is_settled), &mut notes)?;
     clean_stop.withdraw()?;
+    if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
+        // New checksums will include the damage, so this must be durable before they are.
+        quarantine.is_distrusted = true;
+        config
+            .repair_files(disk)
+            .record(&quarantine, Duration::from_millis(unix_ms))
+            .map_err(config.disk_error())?;
+    }
     if is_settled {
         mark(RecoveryPath::CleanStop);
         notes.push(Note::CleanStop);

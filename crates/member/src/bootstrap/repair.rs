@@ -29,16 +29,9 @@ pub struct Identity {
 ///
 /// # Errors
 /// From the disk.
-pub fn quarantine_of(member: &Opened, files: &Files, now: Duration) -> std::io::Result<Option<Quarantine>> {
+pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Quarantine>> {
     let found = member.backend.damage().map(|detail| Quarantine::new(Evidence::Database, detail));
-    let Some(mut recorded) = files.quarantine()? else {
-        return Ok(found);
-    };
-    if member.backend.rebuilt_checksums().is_some() && !recorded.is_distrusted {
-        // The new checksums include the damage.
-        recorded.is_distrusted = true;
-        files.record(&recorded, now)?;
-    }
+    let Some(recorded) = files.quarantine()? else { return Ok(found) };
     match found {
         Some(found) => Ok(Some(found.with(recorded))),
         None if member.members_at_commit == 1 && !recorded.is_distrusted => files.release().map(|()| None),
@@ -46,8 +39,8 @@ pub fn quarantine_of(member: &Opened, files: &Files, now: Duration) -> std::io::
     }
 }
 
-/// Why a tool must not trust the database of a stopped member: it differs from its checksums, or is quarantined and
-/// cannot be verified. Changes nothing. `None` also if the database cannot be opened, which the tool reports itself.
+/// Why a tool must not trust the database of a stopped member: it differs from its checksums, or is quarantined. Changes
+/// nothing. `None` also if the database cannot be opened, which the tool reports itself.
 pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
     let config = Config::single("", data_dir.to_owned(), "", "");
     let mut file = database::file(disk, &config);
@@ -55,22 +48,20 @@ pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
     let verify = || {
         let (backend, _) = file.open()?;
         backend.read_keys(&backend.view(), &mut |_, _| {})?;
-        Ok((backend.damage(), backend.rebuilt_checksums().is_none()))
+        Ok(backend.damage())
     };
     let has_checksums = file
         .options
         .checksums
         .as_ref()
         .is_some_and(|it| disk.exists(&it.path).unwrap_or(true));
-    let is_verified = match has_checksums.then(verify) {
-        Some(Ok((Some(damage), _)) | Err(BackendError::Damaged(damage))) => return Some(damage),
-        Some(Ok((None, is_verified))) => is_verified,
-        _ => false,
-    };
+    match has_checksums.then(verify) {
+        Some(Ok(Some(damage)) | Err(BackendError::Damaged(damage))) => return Some(damage),
+        Some(Err(error @ BackendError::MissingBucket(_))) => return Some(error.to_string()),
+        _ => {}
+    }
     match config.repair_files(disk).quarantine() {
-        Ok(recorded) => recorded
-            .filter(|it| it.is_distrusted || it.evidence == Evidence::Database && !is_verified)
-            .map(|it| format!("its member is quarantined: {}", it.detail)),
+        Ok(recorded) => Some(format!("its member is quarantined: {}", recorded?.lasting()?.detail)),
         Err(error) => Some(format!("its quarantine file cannot be read: {error}")),
     }
 }

@@ -173,7 +173,10 @@ impl CorruptionCheck {
         let Some(members) = mismatched_members(member.member_id, hash, responses) else {
             return self.query_peers(member);
         };
-        self.settled = hash.revision;
+        // Without a majority, a member learns nothing about its own data. An absent peer may complete one later.
+        if !(matches!(self.kind, Kind::Own { .. }) && members == [MemberId(0)]) {
+            self.settled = hash.revision;
+        }
         let reason = "Detected compaction hash mismatch";
         self.done((!members.is_empty()).then_some(Mismatch { members, hash, reason }))
     }

@@ -58,7 +58,10 @@ pub async fn monitor(node: Arc<Node>, config: Config, files: Files, restarts: u3
         let Some(quarantine) = state.borrow_and_update().clone() else {
             return;
         };
-        if let Some(lasting) = quarantine.lasting().filter(|lasting| recorded.as_ref() != Some(lasting)) {
+        let lasting = quarantine
+            .lasting()
+            .map(|lasting| recorded.clone().map_or(lasting.clone(), |it: Quarantine| it.with(lasting)));
+        if let Some(lasting) = lasting.filter(|lasting| recorded.as_ref() != Some(lasting)) {
             record(&files, recorded.insert(lasting)).await;
         }
         match decide(&node, &config, &files, quarantine.evidence, found_at).await {

@@ -1,5 +1,6 @@
 //! Startup with `--auto-join` and without usable data: drives `member::join` until this member may start.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
@@ -47,17 +48,25 @@ pub async fn negotiate(
         .map(|(name, urls)| (name.clone(), urls.iter().map(ToString::to_string).collect()))
         .collect();
     let listens_until = Instant::now() + config.election();
+    let mut unlisted = BTreeSet::new();
     loop {
+        let probed_at = Instant::now();
         let mut answers = probe_all(peers, &listed).await;
-        if next_step(config, data, &answers) == (Step::Form { is_first: true }) {
-            if Instant::now() < listens_until {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-            let callers: Vec<_> = waiting.callers().into_iter().map(|url| (url.clone(), vec![url])).collect();
-            answers.extend(probe_all(peers, &callers).await);
+        if !answers.iter().any(is_member) {
+            let urls: BTreeSet<String> = waiting.callers().into_iter().chain(unlisted.clone()).collect();
+            let is_new = |url: &String| !listed.iter().any(|(_, urls)| urls.contains(url));
+            let callers: Vec<_> = urls.into_iter().filter(is_new).map(|url| (url.clone(), vec![url])).collect();
+            let more = probe_all(peers, &callers).await;
+            // They stop calling once they have removed this member's former ID.
+            unlisted.extend(more.iter().filter(|answer| is_member(answer)).map(|(url, _)| url.clone()));
+            answers.extend(more);
         }
-        let (reason, pause) = match next_step(config, data, &answers) {
+        let step = next_step(config, data, &answers);
+        if step == (Step::Form { is_first: true }) && probed_at < listens_until {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            continue;
+        }
+        let (reason, pause) = match step {
             Step::Form { is_first } => match check_backup(prepared, is_first).await {
                 Ok(()) => {
                     log::info("starting as an initial member of a new cluster", &[]);
@@ -93,6 +102,10 @@ async fn start(peers: &Peers, config: &mut bootstrap::Config, cluster: ExistingC
     );
     config.join(cluster);
     Ok(())
+}
+
+fn is_member((_, answer): &(String, Answer)) -> bool {
+    matches!(answer, Answer::Member(_) | Answer::Current(_))
 }
 
 /// Each member has a name and its peer URLs.

@@ -143,7 +143,7 @@ async fn open_or_heal(
     loop {
         let opened = open_directory(disk, prepared, config, clock, peers).await;
         let found = match &opened {
-            Ok(member) => bootstrap::repair::quarantine_of(member, &files, unix_time()).map_err(config.disk_error())?,
+            Ok(member) => bootstrap::repair::quarantine_of(member, &files).map_err(config.disk_error())?,
             Err(RunError::Open(error)) => error.quarantine(),
             Err(_) => None,
         };

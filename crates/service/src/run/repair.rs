@@ -74,6 +74,10 @@ pub async fn replace_database(
                 continue;
             }
             Err(obstacle) => {
+                if obstacle == Obstacle::Repeated {
+                    // Otherwise a member that cannot start would repair itself once the day has passed.
+                    files.record(quarantine, unix_time()).map_err(config.disk_error())?;
+                }
                 log_obstacle(obstacle, &prepared.config);
                 return Ok(false);
             }

@@ -32,9 +32,7 @@ const PAGE: usize = 4096;
 fn diagnose(disk: &SimDisk, config: &Config) -> Option<Quarantine> {
     let disk = copy(disk).dyn_disk();
     match uncounted(|| bootstrap::open(&disk, config, Duration::ZERO, 0)) {
-        Ok(opened) => repair::quarantine_of(&opened, &config.repair_files(&disk), Duration::ZERO)
-            .ok()
-            .flatten(),
+        Ok(opened) => repair::quarantine_of(&opened, &config.repair_files(&disk)).ok().flatten(),
         Err(error) => error.quarantine(),
     }
 }
