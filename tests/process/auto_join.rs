@@ -157,7 +157,12 @@ async fn two_empty_members_of_three_wait_and_stay_live() {
     }
     (0..2).for_each(|index| cluster.restart(index));
     for index in 0..2 {
-        wait_for_line(&cluster, index, "no leader admits this member").await;
+        wait_for_line(&cluster, index, "is waiting too").await;
+        assert!(
+            !cluster.log(index).contains("waiting to join a cluster: "),
+            "{}",
+            cluster.log(index)
+        );
         assert!(!cluster.specs[index].data.join("member").exists());
     }
     assert_eq!(cluster.get(2, "key", true).await.as_deref(), Some("value"));

@@ -160,21 +160,19 @@ impl Obstacle {
 /// # Errors
 /// The member must stay as it is.
 pub fn plan(situation: &Situation<'_>) -> Result<MemberId, Obstacle> {
-    match situation.evidence {
-        Evidence::Hash => return Err(Obstacle::NoLocalEvidence),
-        Evidence::Database if !situation.is_allowed => return Err(Obstacle::GateIsOff),
-        Evidence::Wal if !situation.is_allowed => return Err(Obstacle::NeedsNewId),
-        _ if is_repeat(situation.since_last_repair) => return Err(Obstacle::Repeated),
-        _ => {}
-    }
-    if situation.members.iter().all(|(member, _)| member.id() != situation.local) {
-        return Err(Obstacle::NotListed);
-    }
+    let is_listed = situation.members.iter().any(|(member, _)| member.id() == situation.local);
     let voters = situation.members.iter().filter(|(member, _)| !member.is_learner);
     let quorum = voters.clone().count() / 2 + 1;
     let others = voters.filter(|(member, _)| member.id() != situation.local);
-    if others.clone().count() < quorum {
-        return Err(Obstacle::TooFewMembers);
+    match situation.evidence {
+        Evidence::Hash => return Err(Obstacle::NoLocalEvidence),
+        // No flag helps then.
+        _ if is_listed && others.clone().count() < quorum => return Err(Obstacle::TooFewMembers),
+        Evidence::Database if !situation.is_allowed => return Err(Obstacle::GateIsOff),
+        Evidence::Wal if !situation.is_allowed => return Err(Obstacle::NeedsNewId),
+        _ if is_repeat(situation.since_last_repair) => return Err(Obstacle::Repeated),
+        _ if !is_listed => return Err(Obstacle::NotListed),
+        _ => {}
     }
     let working = others.filter(|(_, state)| *state != PeerState::Absent);
     if working.clone().count() < quorum {
@@ -260,6 +258,7 @@ mod tests {
     fn a_hash_or_a_repeat_needs_an_operator() {
         assert_eq!(plan_for("aDD", |it| it.evidence = Evidence::Hash), Err(Obstacle::NoLocalEvidence));
         assert_eq!(plan_for("aDD", |it| it.is_allowed = false), Err(Obstacle::GateIsOff));
+        assert_eq!(plan_for("a", |it| it.is_allowed = false), Err(Obstacle::TooFewMembers));
         assert_eq!(
             plan_for("aDD", |it| it.since_last_repair = Some(REPEAT_WINDOW / 2)),
             Err(Obstacle::Repeated)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use config::Config;
-use member::repair::{Evidence, Files, Obstacle, Quarantine, Situation, plan};
+use member::repair::{Evidence, Files, Obstacle, PeerState, Quarantine, Situation, plan};
 use telemetry::log::{self, display, error_field, field};
 
 use crate::node::Node;
@@ -93,6 +93,8 @@ async fn decide(
 ) -> Result<(), Obstacle> {
     let files = files.clone();
     let since = tokio::task::spawn_blocking(move || files.since_last_repair(found_at)).await;
+    let members = node.cluster().members();
+    let unprobed: Vec<_> = members.iter().map(|member| (member.clone(), PeerState::Absent)).collect();
     let situation = Situation {
         local: node.member_id(),
         evidence,
@@ -101,14 +103,14 @@ async fn decide(
             _ => config.feature_gates.is_on("SelfRepair"),
         },
         since_last_repair: since.unwrap_or(Some(Duration::ZERO)),
-        members: &[],
+        members: &unprobed,
     };
-    // Any other obstacle is local, and needs no probes.
-    if let Some(obstacle) = plan(&situation).err().filter(|obstacle| *obstacle != Obstacle::NotListed) {
+    // Probes can remove only a temporary obstacle.
+    if let Some(obstacle) = plan(&situation).err().filter(|obstacle| !obstacle.is_temporary()) {
         return Err(obstacle);
     }
     let (ids, timeout) = ((node.cluster_id(), node.member_id()), node.limits().election);
-    let members = node.peers().survey(node.cluster().members(), ids, timeout).await;
+    let members = node.peers().survey(members, ids, timeout).await;
     plan(&Situation {
         members: &members,
         ..situation

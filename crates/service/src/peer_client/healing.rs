@@ -78,6 +78,8 @@ impl Peers {
         match response.status {
             StatusCode::OK => Ok(response.body),
             StatusCode::NOT_FOUND => Err(CallError::Answer(format!("{url} runs etcd or an earlier release"))),
+            // Its text is its own reason to wait, which may in turn quote this member's.
+            StatusCode::SERVICE_UNAVAILABLE => Err(CallError::Answer(format!("{url} is waiting too"))),
             _ => Err(CallError::Answer(format!("{url}: {}", response.text()))),
         }
     }
