@@ -11,7 +11,7 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
-use mvcc::watch::{HistoryError, Polled, RawWatchResponse, WatchStream, progress_interval};
+use mvcc::watch::{Polled, RawWatchResponse, WatchStream, progress_interval};
 use recorder::{Client, Counts, event_key};
 use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
@@ -201,32 +201,23 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let polled = poll_hub(node, caller, stream, header, ready).await?;
+    let polled = if stream.is_behind() {
+        let (task_node, stream, header) = (node.clone(), stream.clone(), *header);
+        let catch_up = move || {
+            let mut ready = Vec::new();
+            (stream.poll(task_node.store(), &header, &mut ready), ready)
+        };
+        let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?;
+        ready.extend(caught_up);
+        polled
+    } else {
+        stream.poll(node.store(), header, ready)
+    };
     node.check_trusted()?;
     polled.map_err(|error| match node.notice_damage() {
         true => node.damage_error(error),
         false => Status::new(Code::Unknown, error.to_string()),
     })
-}
-
-async fn poll_hub(
-    node: &Arc<Node>,
-    caller: &Caller,
-    stream: &Arc<WatchStream>,
-    header: &ResponseHeader,
-    ready: &mut Vec<RawWatchResponse>,
-) -> Result<Result<Polled, HistoryError>, Status> {
-    if !stream.is_behind() {
-        return Ok(stream.poll(node.store(), header, ready));
-    }
-    let (task_node, stream, header) = (node.clone(), stream.clone(), *header);
-    let catch_up = move || {
-        let mut ready = Vec::new();
-        (stream.poll(task_node.store(), &header, &mut ready), ready)
-    };
-    let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?;
-    ready.extend(caught_up);
-    Ok(polled)
 }
 
 /// Records the time to send a response in etcd's send loop metrics.
