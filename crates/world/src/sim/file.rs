@@ -121,7 +121,11 @@ impl FileNode {
     pub(super) fn install(&self, content: &[u8]) -> io::Result<()> {
         self.check_end(content.len() as u64)?;
         let mut state = self.state.lock();
-        self.put(&mut state, 0, &Content::of(content));
+        // Most of a database file is zero, and each copy of the disk would otherwise touch all of it.
+        let pages = content.chunks(4096).rposition(|page| page != &[0; 4096][..page.len()]);
+        let used = pages.map_or(0, |last| content.len().min((last + 1) * 4096));
+        self.put(&mut state, 0, &Content::of(&content[..used]));
+        self.put(&mut state, used as u64, &Content::Zeros((content.len() - used) as u64));
         Ok(())
     }
 
