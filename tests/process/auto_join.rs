@@ -84,6 +84,15 @@ async fn a_member_that_loses_its_disk_or_its_wal_returns_under_a_new_id() {
     wait_for_voters(&cluster, 3, former).await;
     assert_eq!(cluster.get(1, "first key", false).await.as_deref(), Some("value"));
     assert!(wal.join("damaged").join(name).exists());
+
+    cluster.kill(1);
+    fs::remove_dir_all(&wal).unwrap();
+    cluster.restart(1);
+    wait_for_line(&cluster, 1, "damaged again within 24 hours of a repair").await;
+    assert!(
+        wal.with_file_name("quarantine").exists(),
+        "the repeat would be forgotten after a day"
+    );
 }
 
 #[tokio::test]

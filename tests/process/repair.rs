@@ -256,6 +256,20 @@ async fn a_lone_member_refuses_the_damaged_key_until_it_is_overwritten() {
 }
 
 #[tokio::test]
+async fn a_quarantine_is_recorded_once_the_disk_allows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = lone_member(dir.path());
+    write_setting(&cluster).await;
+    let record = cluster.specs[0].data.join("member/quarantine");
+    fs::create_dir(record.with_extension("tmp")).unwrap();
+    damage(&cluster.specs[0]).await;
+    assert!(read_setting(&cluster, 0).await.is_err());
+    wait_for_line(&cluster, 0, "failed to record the quarantine").await;
+    fs::remove_dir(record.with_extension("tmp")).unwrap();
+    until(async || ensure(record.exists(), "no record"), || cluster.log(0)).await;
+}
+
+#[tokio::test]
 async fn a_lone_member_refuses_a_nested_transaction_that_it_could_not_apply() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = lone_member(dir.path());
@@ -294,6 +308,23 @@ async fn the_offline_tools_do_not_hide_damage() {
     let checksums = fs::read(data.join("member/checksums")).unwrap();
     assert_eq!(failures(), [true; 3]);
     assert_eq!(fs::read(data.join("member/checksums")).unwrap(), checksums);
+    fs::rename(data.join("member"), dir.path().join("volume")).unwrap();
+    std::os::unix::fs::symlink(dir.path().join("volume"), data.join("member")).unwrap();
+    let restore = etcdutl::restore::Restore {
+        snapshot: database(&cluster.specs[0]),
+        until: Default::default(),
+        name: "default".to_owned(),
+        data_dir: Some(dir.path().join("restored")),
+        wal_dir: None,
+        initial_cluster: "default=http://localhost:2380".to_owned(),
+        initial_cluster_token: "token".to_owned(),
+        initial_advertise_peer_urls: "http://localhost:2380".to_owned(),
+        skip_hash_check: true,
+        bump_revision: 0,
+        mark_compacted: false,
+    };
+    let refusal = etcdutl::restore::restore(&disk, &restore, log::nowhere).map(drop).unwrap_err();
+    assert!(refusal.text.contains("does not match its checksum"), "{refusal}");
     let intact = fs::read(database(&cluster.specs[0])).unwrap();
     let mut renamed = intact.clone();
     (0..intact.len())

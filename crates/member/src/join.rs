@@ -79,8 +79,9 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
             Answer::Current(cluster) => Some(cluster),
             _ => None,
         });
+        let all = answers.len().max(running.members.iter().filter(|member| has_run(member)).count());
         let is_certain = |holds: &dyn Fn(&ExistingCluster) -> bool| {
-            current.map_or(clusters.clone().filter(|cluster| holds(cluster)).count() == answers.len(), holds)
+            current.map_or(clusters.clone().filter(|cluster| holds(cluster)).count() == all, holds)
         };
         let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !has_run(member);
         let cluster = current.unwrap_or(running).clone();
@@ -229,7 +230,8 @@ mod tests {
             name: String::new(),
             ..member(9, "a", false)
         };
-        let awaiting = cluster(vec![unnamed, member(2, "b", true)]);
+        let awaiting = cluster(vec![unnamed.clone(), member(2, "b", true)]);
+        let grown = cluster(vec![unnamed, member(2, "b", true), member(3, "c", true), member(4, "d", true)]);
         let foreign = Answer::Member(ExistingCluster {
             cluster_id: ClusterId(1),
             members: vec![member(3, "c", false)],
@@ -258,6 +260,7 @@ mod tests {
             (empty, &running, "ask", "ask"),
             (&current(&awaiting), &running, "start", "start"),
             (&awaiting, &awaiting, "start", "start"),
+            (&grown, &grown, "ask", "ask"),
             (&awaiting, silent, "ask", "ask"),
             (&awaiting, &running, "ask", "ask"),
             (&restored(&forming), empty, "wait", "wait"),

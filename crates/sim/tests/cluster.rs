@@ -211,6 +211,11 @@ fn damaged_members_repair_themselves() {
 }
 
 #[test]
+fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
+    run_passing_seeds(800_156..800_157, &with_damage());
+}
+
+#[test]
 #[ignore = "long"]
 fn bugs_in_repair_are_caught() {
     use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};

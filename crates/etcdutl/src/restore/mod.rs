@@ -65,8 +65,10 @@ pub fn restore(disk: &DynDisk, restore: &Restore, logger: Logger) -> Result<Read
     match restore.snapshot.to_str().filter(|text| Target::is_url(text)) {
         Some(url) => Ok(restore_backup(disk, restore, &crate::backup::open(url, logger)?, None, logger)?.0),
         None => {
-            let path = restore.snapshot.canonicalize().unwrap_or_default();
-            if let Some(data_dir) = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db")) {
+            // A symbolic link can lead into a data directory, or out of one.
+            let paths = [std::path::absolute(&restore.snapshot), restore.snapshot.canonicalize()];
+            let path = paths.into_iter().flatten().find(|path| path.ends_with("member/snap/db"));
+            if let Some(data_dir) = path.as_ref().and_then(|path| path.ancestors().nth(3)) {
                 files::check_undamaged(disk, data_dir)?;
             }
             restore_source(disk, restore, || Source::file(disk, restore), logger).map(|(ready, _)| ready)

@@ -7,7 +7,7 @@ use api::pb::raftpb::{ConfChange, EntryType, HardState};
 use api::{ClusterId, MemberId};
 use backend::BackendError;
 use prost::Message;
-use wal::{WalBatch, snap, v2store};
+use wal::{ReceivedDatabase, WalBatch, snap, v2store};
 use world::DynDisk;
 
 use super::wal_scan::WalScan;
@@ -97,6 +97,19 @@ pub fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> 
         cluster,
         peer_urls,
     })
+}
+
+/// Starts the file for a donor's image. `number` distinguishes attempts.
+///
+/// # Errors
+/// From the disk.
+pub fn receive(disk: &DynDisk, config: &Config, image: &Incoming, number: u64) -> Result<ReceivedDatabase, OpenError> {
+    // An interrupted attempt can leave an unverified image of this index, which would be kept in place of the new one.
+    let leftover = database::file(disk, config).received(image.index().0);
+    if disk.exists(&leftover).map_err(config.disk_error())? {
+        disk.remove_file(&leftover).map_err(config.disk_error())?;
+    }
+    Ok(ReceivedDatabase::begin(disk, config.snap_dir(), image.index().0, number)?)
 }
 
 /// Verifies the received database of `image`, moves the damaged one aside, and puts the received one in its place. The

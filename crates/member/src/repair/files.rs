@@ -95,7 +95,8 @@ impl Files {
             .map(|record| record.and_then(parse).unwrap_or_else(invalid)))
     }
 
-    /// Durably records a quarantine, and keeps the time at which it began. `now` is the time since the Unix epoch.
+    /// Durably adds a finding to the quarantine, and keeps the time at which that began. `now` is the time since the Unix
+    /// epoch.
     pub fn record(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
         self.write(quarantine, self.quarantined_at()?.unwrap_or(now))
     }
@@ -112,7 +113,8 @@ impl Files {
         self.write(quarantine, now)
     }
 
-    fn write(&self, quarantine: &Quarantine, at: Duration) -> io::Result<()> {
+    fn write(&self, found: &Quarantine, at: Duration) -> io::Result<()> {
+        let quarantine = self.quarantine()?.into_iter().fold(found.clone(), Quarantine::with);
         let record = Record {
             version: VERSION,
             evidence: quarantine.evidence.name().to_owned(),
@@ -244,6 +246,18 @@ mod tests {
 
     use super::*;
     use crate::repair::{REPEAT_WINDOW, is_repeat};
+
+    #[test]
+    fn a_later_finding_does_not_end_distrust() {
+        let disk = SimDisk::new().dyn_disk();
+        disk.create_dir_all(Path::new("/member"), 0o700).unwrap();
+        let files = Files::new(&disk, Path::new("/member"), Path::new("/member/wal"));
+        for evidence in [Evidence::Hash, Evidence::Database, Evidence::Hash, Evidence::Database] {
+            files.record(&Quarantine::new(evidence, ""), Duration::ZERO).unwrap();
+        }
+        let recorded = files.quarantine().unwrap().unwrap();
+        assert_eq!((recorded.evidence, recorded.is_distrusted), (Evidence::Database, true));
+    }
 
     #[test]
     fn a_repeat_stays_one_until_an_operator_acts() {

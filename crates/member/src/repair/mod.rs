@@ -182,7 +182,8 @@ pub fn plan(situation: &Situation<'_>) -> Result<MemberId, Obstacle> {
     donors.map(|(member, _)| member.id()).min().ok_or(Obstacle::NoDonor)
 }
 
-pub(crate) fn is_repeat(since_last_repair: Option<Duration>) -> bool {
+/// Whether damage that was found this long after a repair needs an operator.
+pub fn is_repeat(since_last_repair: Option<Duration>) -> bool {
     since_last_repair.is_some_and(|since| since < REPEAT_WINDOW)
 }
 

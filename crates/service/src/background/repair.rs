@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use config::Config;
 use member::repair::{Evidence, Files, Obstacle, PeerState, Quarantine, Situation, plan};
-use telemetry::log::{self, display, error_field, field};
+use telemetry::log::{self, error_field, field};
 
 use crate::node::Node;
 use crate::peer_client::healing::JoinRequest;
@@ -35,12 +35,14 @@ pub fn log_obstacle(obstacle: Obstacle, config: &Config) {
     log::error("this member cannot repair itself", &[reason, advice, field("backup", backup)]);
 }
 
-async fn record(files: &Files, quarantine: &Quarantine) {
-    let (task_files, quarantine) = (files.clone(), quarantine.clone());
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || task_files.record(&quarantine, unix_time())).await {
-        let path = display("path", &files.quarantine_path().display());
-        log::error("failed to record the quarantine", &[path, error_field(&error)]);
-    }
+/// # Errors
+/// The record is not durable.
+pub async fn record(files: &Files, quarantine: &Quarantine) -> Result<(), String> {
+    let (path, files, quarantine) = (files.quarantine_path(), files.clone(), quarantine.clone());
+    let recorded = tokio::task::spawn_blocking(move || files.record(&quarantine, unix_time())).await;
+    recorded
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error| format!("cannot record the quarantine in {}: {error}", path.display()))
 }
 
 /// `restarts` counts the restarts of this process that have left it quarantined.
@@ -52,17 +54,21 @@ pub async fn monitor(node: Arc<Node>, config: Config, files: Files, restarts: u3
     let delay = restarts
         .checked_sub(1)
         .map(|earlier| RETRY_DELAY * (1 << earlier.min(MAX_RETRY_DOUBLINGS)));
-    let (found_at, mut recorded, mut logged, mut refusal) = (unix_time(), None, None, None);
+    let (found_at, mut recorded) = (unix_time(), None);
+    // Each is logged once.
+    let (mut logged, mut refusal, mut failure) = (None, None, None);
     loop {
         node.notice_damage();
         let Some(quarantine) = state.borrow_and_update().clone() else {
             return;
         };
-        let lasting = quarantine
-            .lasting()
-            .map(|lasting| recorded.clone().map_or(lasting.clone(), |it: Quarantine| it.with(lasting)));
+        let lasting = quarantine.lasting();
         if let Some(lasting) = lasting.filter(|lasting| recorded.as_ref() != Some(lasting)) {
-            record(&files, recorded.insert(lasting)).await;
+            match record(&files, &lasting).await {
+                Ok(()) => recorded = Some(lasting),
+                Err(reason) if failure.as_ref() == Some(&reason) => {}
+                Err(reason) => log::error("failed to record the quarantine", &[error_field(failure.insert(reason))]),
+            }
         }
         match decide(&node, &config, &files, quarantine.evidence, found_at).await {
             Ok(()) if delay.is_some_and(|delay| node.now() < delay) => {}
@@ -136,6 +142,5 @@ async fn prepare(node: &Node, config: &Config, files: &Files, quarantine: &Quara
     node.peers()
         .ask_to_join((node.cluster_id(), &members), &request, node.limits().request_timeout)
         .await?;
-    record(files, quarantine).await;
-    Ok(())
+    record(files, quarantine).await
 }

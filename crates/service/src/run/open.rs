@@ -8,7 +8,7 @@ use config::startup::Prepared;
 use config::{Config, InitialCluster, discovery};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
 use member::join::Data;
-use member::repair::{Attempt, Evidence, Files, Quarantine, Remedy};
+use member::repair::{Attempt, Evidence, Files, Quarantine, Remedy, is_repeat};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
@@ -180,6 +180,9 @@ async fn open_or_heal(
             &[field("detail", &found.detail)],
         );
         let since_last_repair = files.since_last_repair(unix_time());
+        if is_repeat(since_last_repair) {
+            repair::record_repeat(&files, &found).await;
+        }
         auto_join::negotiate(host, config, Data::Unusable { since_last_repair }).await?;
         files.set_everything_aside(&found, unix_time()).map_err(config.disk_error())?;
         log::warn(

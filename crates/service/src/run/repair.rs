@@ -8,7 +8,7 @@ use config::startup::Prepared;
 use http::HeaderMap;
 use member::bootstrap::{self, OpenError, repair};
 use member::cluster::Member;
-use member::repair::{Obstacle, Quarantine, Situation, plan};
+use member::repair::{Files, Obstacle, Quarantine, Situation, plan};
 use member::snapshot::Incoming;
 use prost::Message;
 use telemetry::log::{self, display, error_field, field};
@@ -17,7 +17,7 @@ use world::DynDisk;
 use super::RunError;
 use super::open::Sockets;
 use super::waiting::Waiting;
-use crate::background::repair::{log_obstacle, unix_time};
+use crate::background::repair::{log_obstacle, record, unix_time};
 use crate::peer_client::healing::{IMAGE_PATH, MemberRequest, Offer, REPAIR_PATH};
 use crate::peers::Peers;
 
@@ -75,8 +75,7 @@ pub async fn replace_database(
             }
             Err(obstacle) => {
                 if obstacle == Obstacle::Repeated {
-                    // Otherwise a member that cannot start would repair itself once the day has passed.
-                    files.record(quarantine, unix_time()).map_err(config.disk_error())?;
+                    record_repeat(&files, quarantine).await;
                 }
                 log_obstacle(obstacle, &prepared.config);
                 return Ok(false);
@@ -105,6 +104,13 @@ pub async fn replace_database(
     }
 }
 
+/// Without the record, a member that cannot start would repair itself once the day has passed.
+pub async fn record_repeat(files: &Files, quarantine: &Quarantine) {
+    if let Err(reason) = record(files, quarantine).await {
+        log::error("this member may repair itself after a day", &[field("reason", reason)]);
+    }
+}
+
 /// Stores a donor's image like a received snapshot.
 async fn fetch(
     peers: &Peers,
@@ -127,8 +133,7 @@ async fn fetch(
     let image = Incoming::of(&offer.message);
     let download = async {
         let failed = |error: wal::SnapError| error.to_string();
-        let mut file =
-            wal::ReceivedDatabase::begin(disk, config.snap_dir(), image.index().0, offer.token).map_err(failed)?;
+        let mut file = repair::receive(disk, config, &image, offer.token).map_err(|error| error.to_string())?;
         let mut offset = 0;
         while offset < offer.size {
             let part = post(IMAGE_PATH, offer.token, offset, PART_TIMEOUT).await?;

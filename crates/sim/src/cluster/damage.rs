@@ -248,8 +248,7 @@ impl Cluster {
             .context
             .take_if(|_| self.options.planted == Some(InjectedBug::DamagedCopyAccepted));
         let image = Incoming::of(&message);
-        let mut file =
-            wal::ReceivedDatabase::begin(&disk, config.snap_dir(), image.index().0, self.now).map_err(stop)?;
+        let mut file = repair::receive(&disk, &config, &image, self.now).map_err(stop)?;
         file.write(&bytes).and_then(|()| file.finish()).map_err(stop)?;
         match repair::install(&disk, &config, &image, found, Duration::ZERO) {
             Ok(()) => self.reach("a damaged database was replaced"),
