@@ -129,6 +129,7 @@ stage_faults() {
   # The full set is --faults all --rounds 100.
   "$tool/faults" --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
   "$tool/faults" --etcd "$bin/etcd" --faults cut-link,large-from-leader --rounds 1
+  "$tool/faults" --etcd "$bin/etcd" --faults damage --rounds 4 --workers 2
   "$tool/faults" --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
 }
 
@@ -261,6 +262,7 @@ stage_faults_mixed() {
   for reference in "$go35" "$go37"; do
     # In three rounds, each member leads once.
     "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
+    "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --members ours,go,ours --faults damage --rounds 3 --workers 2
   done
 }
 
@@ -330,6 +332,8 @@ stage_fresh_seeds() {
   local seed=$SRANDOM
   echo "first seed: $seed"
   "$tool/sim" --seeds 2000 --from "$seed"
+  "$tool/sim" --gray --seeds 500 --from "$seed"
+  "$tool/sim" --damage --seeds 500 --from "$seed"
   "$tool/sim" --backups --seeds 1000 --from "$seed"
   "$tool/fuzz" all --seed "$seed" --iterations 1000
 }
