@@ -72,6 +72,7 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
     let ids = derive_ids(config).ok().filter(|_| data == Data::None && !config.join_existing);
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
     let has_run = |member: &Member| !member.client_urls.is_empty();
+    let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
     let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
     if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(has_run)) {
         // An old membership could hand out an ID that has run since. Without a quorum, only all peers together rule that out.
@@ -79,9 +80,12 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
             Answer::Current(cluster) => Some(cluster),
             _ => None,
         });
-        let all = answers.len().max(running.members.iter().filter(|member| has_run(member)).count());
+        let started = || running.members.iter().filter(|member| has_run(member));
+        // After a restart, even they can lack a committed entry until they have a leader, so that is awaited if it can be.
+        let needs_this_member = started().filter(|member| !member.is_learner).count() < quorum(running);
         let is_certain = |holds: &dyn Fn(&ExistingCluster) -> bool| {
-            current.map_or(clusters.clone().filter(|cluster| holds(cluster)).count() == all, holds)
+            let agreeing = clusters.clone().filter(|cluster| holds(cluster)).count();
+            current.map_or(needs_this_member && agreeing == answers.len().max(started().count()), holds)
         };
         let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !has_run(member);
         let cluster = current.unwrap_or(running).clone();
@@ -112,6 +116,8 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
         )
     } else if !clusters.clone().all(is_ours) {
         "the other members form a cluster with another --initial-cluster or --initial-cluster-token".to_owned()
+    } else if clusters.clone().any(|cluster| clusters.clone().count() >= quorum(cluster)) {
+        "the other members have not elected a leader yet".to_owned()
     } else {
         return Step::Form {
             is_first: clusters.count() == 0,
@@ -231,6 +237,7 @@ mod tests {
             ..member(9, "a", false)
         };
         let awaiting = cluster(vec![unnamed.clone(), member(2, "b", true)]);
+        let leaderless = cluster(vec![member(own.0, "a", false), member(2, "b", true), member(3, "c", true)]);
         let grown = cluster(vec![unnamed, member(2, "b", true), member(3, "c", true), member(4, "d", true)]);
         let foreign = Answer::Member(ExistingCluster {
             cluster_id: ClusterId(1),
@@ -260,6 +267,8 @@ mod tests {
             (empty, &running, "ask", "ask"),
             (&current(&awaiting), &running, "start", "start"),
             (&awaiting, &awaiting, "start", "start"),
+            (&leaderless, &leaderless, "ask", "ask"),
+            (&forming, &forming, "wait", "wait"),
             (&grown, &grown, "ask", "ask"),
             (&awaiting, silent, "ask", "ask"),
             (&awaiting, &running, "ask", "ask"),

@@ -216,6 +216,20 @@ fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
 }
 
 #[test]
+fn peers_that_have_just_restarted_do_not_hand_out_a_lost_id() {
+    run_passing_seeds(809_240..809_241, &with_damage());
+}
+
+#[test]
+fn a_member_is_fit_again_after_the_commit_index_has_gone_back() {
+    let settings = Settings {
+        gray: true,
+        ..Settings::default()
+    };
+    run_passing_seeds(704_977..704_978, &settings);
+}
+
+#[test]
 #[ignore = "long"]
 fn bugs_in_repair_are_caught() {
     use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};

@@ -76,6 +76,8 @@ impl Probes {
         if is_first {
             push_bounded(&mut self.latencies, now.saturating_sub(sent), MAX_LATENCIES);
         }
+        // After a disk has lost committed entries, an earlier probe would wait for an index that no longer exists.
+        self.unapplied.iter_mut().for_each(|probe| probe.index = probe.index.min(index));
         // The oldest probes show the lag, so the newest one makes room.
         self.unapplied.truncate(MAX_PROBES - 1);
         self.unapplied.push_back(Unapplied {
