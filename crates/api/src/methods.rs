@@ -52,6 +52,7 @@ pub enum Method {
     Traffic,
     Space,
     Quotas,
+    Metrics,
 }
 
 /// The streaming type of a gRPC method.
@@ -198,6 +199,7 @@ pub const METHODS: &[Entry] = &[
     unary(DIAGNOSTICS, "Traffic", Method::Traffic),
     unary(DIAGNOSTICS, "Space", Method::Space),
     unary(DIAGNOSTICS, "Quotas", Method::Quotas),
+    unary(DIAGNOSTICS, "Metrics", Method::Metrics),
 ];
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Level {
             Range | RangeStream | Watch | LeaseTimeToLive | LeaseLeases | MemberList | Status | Hash | HashKv => {
                 Level::All
             }
-            BackupStatus | Report | Traffic | Space | Quotas => Level::All,
+            BackupStatus | Report | Traffic | Space | Quotas | Metrics => Level::All,
             LeaseKeepAlive | HealthCheck | HealthList | HealthWatch => return None,
             // The reads and writes that these make for the caller are recorded instead.
             Campaign | Proclaim | Leader | Observe | Resign | Lock | Unlock => return None,

@@ -80,6 +80,7 @@ unary! {
     traffic(TrafficRequest) -> TrafficResponse, "/quorate.v1.Diagnostics/Traffic", Yes;
     space(SpaceRequest) -> SpaceResponse, "/quorate.v1.Diagnostics/Space", Yes;
     quotas(QuotasRequest) -> QuotasResponse, "/quorate.v1.Diagnostics/Quotas", Yes;
+    metrics(MetricsRequest) -> MetricsResponse, "/quorate.v1.Diagnostics/Metrics", Yes;
 
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable", UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable", UnlessSent;

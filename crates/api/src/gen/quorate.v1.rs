@@ -65,6 +65,37 @@ impl ::prost::Name for BackupStatusResponse {
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MetricsRequest {}
+impl ::prost::Name for MetricsRequest {
+    const NAME: &'static str = "MetricsRequest";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.MetricsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.MetricsRequest".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MetricsResponse {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MetricsResponse {
+    const NAME: &'static str = "MetricsResponse";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.MetricsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.MetricsResponse".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {}
 impl ::prost::Name for ReportRequest {
     const NAME: &'static str = "ReportRequest";

@@ -40,6 +40,11 @@ impl CleanStop {
         file.write_at(text.as_bytes(), 0)
     }
 
+    /// Whether there is a record, even if the files have changed since.
+    pub fn exists(&self) -> bool {
+        self.disk.exists(&self.path).unwrap_or(false)
+    }
+
     /// Whether no process has written to the files since a clean stop. Any read error means no.
     pub(super) fn is_proven(&self) -> bool {
         let compare = || -> io::Result<bool> {

@@ -5,6 +5,7 @@
 
 mod limiter;
 mod listener;
+mod rejections;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use telemetry::log::{self, Level, error_field, field};
+use telemetry::log::{self, error_field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
@@ -23,6 +24,8 @@ use crate::tls::{self, ClientIdentity, ServerTls};
 pub use limiter::{ConnectionLimiter, ConnectionSlot};
 use listener::Accepted;
 pub use listener::Listener;
+pub use rejections::rejected_certificates;
+use rejections::{Cause, Rejection};
 pub use stream::Stream;
 
 /// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.
@@ -219,7 +222,7 @@ impl Admission {
             server_name: session.server_name().unwrap_or_default().to_owned(),
             identity,
             error,
-            hung_up: false,
+            cause: Cause::Certificate,
         };
         let identity = tls
             .admit(session.peer_certificates())
@@ -229,39 +232,5 @@ impl Admission {
             checked.map_err(|error| rejected(Some(identity.clone()), error))?;
         }
         Ok((stream.into(), identity))
-    }
-}
-
-/// A failed TLS handshake or certificate check, with what is known of the client.
-struct Rejection {
-    server_name: String,
-    identity: Option<ClientIdentity>,
-    error: String,
-    /// The client disconnected first, as port scanners and health checks do.
-    hung_up: bool,
-}
-
-impl Rejection {
-    /// The handshake itself failed, so only the error is known.
-    fn in_handshake(error: io::Error) -> Rejection {
-        Rejection {
-            server_name: String::new(),
-            identity: None,
-            hung_up: error.kind() == io::ErrorKind::UnexpectedEof,
-            error: tls::reason(&error),
-        }
-    }
-
-    fn report(&self, endpoint: &str, address: Option<SocketAddr>) {
-        let address = address.map(|address| address.to_string()).unwrap_or_default();
-        let mut fields = vec![field("remote-addr", address), field("server-name", &self.server_name)];
-        if let Some(identity) = &self.identity {
-            let addresses: Vec<String> = identity.addresses.iter().map(ToString::to_string).collect();
-            fields.push(field("ip-addresses", addresses));
-            fields.push(field("dns-names", identity.dns_names.as_slice()));
-        }
-        fields.push(field("error", &self.error));
-        let level = if self.hung_up { Level::Debug } else { Level::Warn };
-        log::current().log(level, &format!("rejected connection on {endpoint} endpoint"), &fields);
     }
 }

@@ -9,6 +9,7 @@ mod memory;
 mod nospace;
 mod promotion;
 pub(crate) mod repair;
+mod resources;
 mod stall;
 mod versions;
 
@@ -30,6 +31,7 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     }
     tokio::spawn(certificates::monitor(node.clone(), certificates::files(config)));
     tokio::spawn(files::warn_of_open_files());
+    resources::start(node, config);
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
     tokio::spawn(compactor::run(node.clone(), prepared.retention));

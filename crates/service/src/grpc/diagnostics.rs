@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use api::methods::Method;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::quorate::{
-    PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
+    MetricsResponse, PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
 };
 use api::{Code, Error, Status};
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use compat::strconv::{escape, parse_escaped};
 use http2::Encoded;
 use mvcc::usage::row_under;
 use recorder::{By, Client, Exchange, key_name};
+use telemetry::metrics::{Format, render};
 
 use super::decode;
 use super::kv::EXPORT_KEYS;
@@ -29,6 +30,11 @@ const SMALL_READ: (u64, Duration) = (128 << 10, Duration::from_millis(5));
 
 pub async fn report(node: Arc<Node>) -> Result<Encoded, Status> {
     Ok(Encoded::message(&node.report()))
+}
+
+pub async fn metrics(node: Arc<Node>) -> Result<Encoded, Status> {
+    let text = String::from_utf8_lossy(&render(&node.metrics().collect(), Format::Text)).into_owned();
+    Ok(Encoded::message(&MetricsResponse { text }))
 }
 
 pub async fn space(node: Arc<Node>, message: Bytes) -> Result<Encoded, Status> {

@@ -220,6 +220,7 @@ fn dispatch(node: &Arc<Node>, entry: &'static Entry, caller: Caller, message: By
         Method::Traffic => reply_later(tracker, as_root(own(), caller, diagnostics::traffic(own(), message))),
         Method::Space => reply_later(tracker, as_root(own(), caller, diagnostics::space(own(), message))),
         Method::Quotas => reply_later(tracker, as_root(own(), caller, diagnostics::quotas(own(), message))),
+        Method::Metrics => reply_later(tracker, as_root(own(), caller, diagnostics::metrics(own()))),
         Method::HealthCheck => reply_now(tracker, health::check(node, message)),
         Method::HealthList => reply_now(tracker, health::list(node)),
         Method::Lock => reply_later(tracker, lock::lock(internal(caller), message)),
@@ -329,7 +330,7 @@ async fn unless(
 fn is_allowed_on_learner(method: Method, message: Option<&Bytes>) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
-        Method::Report | Method::Traffic | Method::Space | Method::Quotas => true,
+        Method::Report | Method::Traffic | Method::Space | Method::Quotas | Method::Metrics => true,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
         // A malformed request passes, so that the handler reports the decoding error.
         Method::Range => {

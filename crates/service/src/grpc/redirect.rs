@@ -15,7 +15,7 @@ fn needs_quorum(method: Method, message: &Bytes) -> bool {
     match method {
         Method::Status | Method::Snapshot | Method::Hash | Method::HashKv | Method::Defragment => false,
         Method::MoveLeader | Method::BackupStatus | Method::BackupSnapshot => false,
-        Method::Report | Method::Traffic | Method::Space | Method::Quotas => false,
+        Method::Report | Method::Traffic | Method::Space | Method::Quotas | Method::Metrics => false,
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => false,
         Method::Range | Method::RangeStream => {
             decode::<pb::RangeRequest>(message.clone()).is_ok_and(|request| !request.serializable)

@@ -60,6 +60,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         files,
         quarantine,
         unconfirmed,
+        is_unclean,
     } = opened;
     let gate = Arc::new(Gate::default());
     let unconfirmed = unconfirmed.exists()?.then_some((unconfirmed, opened.members_at_commit));
@@ -70,6 +71,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
+    node.metrics().unclean_start.set(i64::from(is_unclean));
     report::register(node.metrics(), &node, &config.feature_gates);
     report::fitness::register(node.metrics(), config);
     report_damage(&node, &files, quarantine)?;

@@ -84,6 +84,8 @@ pub struct Opened {
     pub files: Files,
     pub quarantine: Option<Quarantine>,
     pub unconfirmed: Unconfirmed,
+    /// The previous process is known not to have stopped cleanly.
+    pub is_unclean: bool,
 }
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
@@ -105,7 +107,13 @@ pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunE
         join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
     let mut member_config = member_config(&prepared, existing);
+    let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let (member, quarantine) = open_or_heal((&prepared, sockets, &peers), &disk, &mut member_config, &clock).await?;
+    // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
+    let is_unclean = member.backend.rebuilt_checksums().is_none()
+        && member.initial_peers.is_empty()
+        && !(had_record || config.unsafe_no_fsync)
+        && !member.notes.iter().any(|note| matches!(note, bootstrap::Note::CleanStop));
     if prepared.member_initialized && quarantine.is_none() && config.feature_gates.is_on("InitialCorruptCheck") {
         let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
         checked.await.map_err(RunError::Corrupt)?;
@@ -114,6 +122,7 @@ pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunE
         files: member_config.repair_files(&disk),
         unconfirmed: Unconfirmed::new(&disk, &member_config),
         quarantine,
+        is_unclean,
         prepared,
         disk,
         clock,

@@ -1,0 +1,89 @@
+//! Logs and counts the connections that fail the TLS handshake or a certificate check.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use telemetry::log::{self, Level, field};
+
+use crate::tls::{self, ClientIdentity};
+
+/// A gRPC client waits up to 120 s between attempts, plus a fifth.
+const MAX_PAUSE: Duration = Duration::from_secs(150);
+
+static BAD_CERTIFICATES: Mutex<BTreeMap<&str, Streak>> = Mutex::new(BTreeMap::new());
+
+struct Streak {
+    /// Including those of earlier streaks.
+    count: u64,
+    first: Instant,
+    last: Instant,
+}
+
+/// How many of this process's handshakes at one kind of listener have failed because of a certificate, and for how long
+/// that has gone on without a long pause.
+pub fn rejected_certificates(endpoint: &str) -> (u64, Duration) {
+    let streaks = BAD_CERTIFICATES.lock().unwrap_or_else(PoisonError::into_inner);
+    match streaks.get(endpoint) {
+        Some(streak) if streak.last.elapsed() < MAX_PAUSE => (streak.count, streak.last - streak.first),
+        ended => (ended.map_or(0, |streak| streak.count), Duration::ZERO),
+    }
+}
+
+/// A failed TLS handshake or certificate check, with what is known of the client.
+pub(super) struct Rejection {
+    pub server_name: String,
+    pub identity: Option<ClientIdentity>,
+    pub error: String,
+    pub cause: Cause,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The client disconnected first, as port scanners and health checks do.
+    HungUp,
+    /// Either side refused the other's certificate, or the client had none.
+    Certificate,
+    Other,
+}
+
+impl Rejection {
+    /// The handshake itself failed, so only the error is known.
+    pub fn in_handshake(error: io::Error) -> Rejection {
+        let reason = tls::reason(&error);
+        Rejection {
+            server_name: String::new(),
+            identity: None,
+            cause: match error.kind() {
+                io::ErrorKind::UnexpectedEof => Cause::HungUp,
+                _ if reason.contains("certificate") => Cause::Certificate,
+                _ => Cause::Other,
+            },
+            error: reason,
+        }
+    }
+
+    pub fn report(&self, endpoint: &'static str, address: Option<SocketAddr>) {
+        if self.cause == Cause::Certificate {
+            let (mut streaks, now) = (BAD_CERTIFICATES.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+            let earlier = streaks.get(endpoint);
+            let count = earlier.map_or(0, |streak| streak.count) + 1;
+            let first = earlier
+                .filter(|streak| now - streak.last < MAX_PAUSE)
+                .map_or(now, |streak| streak.first);
+            streaks.insert(endpoint, Streak { count, first, last: now });
+        }
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        let mut fields = vec![field("remote-addr", address), field("server-name", &self.server_name)];
+        if let Some(identity) = &self.identity {
+            let addresses: Vec<String> = identity.addresses.iter().map(ToString::to_string).collect();
+            fields.push(field("ip-addresses", addresses));
+            fields.push(field("dns-names", identity.dns_names.as_slice()));
+        }
+        fields.push(field("error", &self.error));
+        let level = if self.cause == Cause::HungUp { Level::Debug } else { Level::Warn };
+        log::current().log(level, &format!("rejected connection on {endpoint} endpoint"), &fields);
+    }
+}

@@ -1,0 +1,81 @@
+//! Samples what a member can run out of, for the metrics. A file system can hang, so no scrape asks one.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Config;
+use tokio::task::spawn_blocking;
+
+use crate::node::Node;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Five minutes of samples.
+const HALF_PERIOD: usize = 60;
+const OVERLAYFS_MAGIC: i128 = 0x794c_7630;
+
+/// The free space at each sample of the last ten minutes.
+#[derive(Default)]
+struct Trend(VecDeque<i64>);
+
+impl Trend {
+    /// Returns the bytes lost per second. Both halves of the period must show a loss, so one large file is no trend.
+    fn add(&mut self, available: i64) -> i64 {
+        self.0.push_back(available);
+        if self.0.len() <= 2 * HALF_PERIOD {
+            return 0;
+        }
+        let (first, middle) = (self.0[0], self.0[HALF_PERIOD]);
+        self.0.pop_front();
+        (first - middle).min(middle - available).max(0) / (HALF_PERIOD as i64 * INTERVAL.as_secs() as i64)
+    }
+}
+
+pub fn start(node: &Arc<Node>, config: &Config) {
+    node.metrics().memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
+    tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
+    tokio::spawn(sample_disk(node.clone(), "wal", config.wal_dir_path()));
+    if let Some(url) = compat::url::parse(&config.backup_to).ok().filter(|url| url.scheme == "file") {
+        let node = node.clone();
+        spawn_blocking(move || node.metrics().backup_ephemeral.set(is_overlay(Path::new(&url.path)).into()));
+    }
+}
+
+fn is_overlay(path: &Path) -> bool {
+    let stat = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+    stat.is_some_and(|stat| i128::from(stat.f_type) == OVERLAYFS_MAGIC)
+}
+
+async fn sample_disk(node: Arc<Node>, name: &'static str, path: PathBuf) {
+    let (mut trend, metrics) = (Trend::default(), node.metrics());
+    loop {
+        let path = path.clone();
+        if let Ok(Ok(stat)) = spawn_blocking(move || rustix::fs::statvfs(path)).await {
+            let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
+            metrics.disk_available_bytes.with(&[name]).set(bytes(stat.f_bavail));
+            metrics.disk_size_bytes.with(&[name]).set(bytes(stat.f_blocks));
+            metrics
+                .disk_fill_bytes_per_second
+                .with(&[name])
+                .set(trend.add(bytes(stat.f_bavail)));
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_loss_of_space_is_a_trend() {
+        let rate = |available: fn(i64) -> i64| {
+            let mut trend = Trend::default();
+            (0..150).map(|sample| trend.add(available(sample))).max()
+        };
+        assert_eq!(rate(|sample| 1_000_000 - 500 * sample), Some(100));
+        assert_eq!(rate(|sample| if sample < 100 { 1_000_000 } else { 1000 }), Some(0));
+        assert_eq!(rate(|sample| 500 * sample), Some(0));
+    }
+}
