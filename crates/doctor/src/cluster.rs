@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use api::pb::quorate::{Interval, MemberInfo, ReportResponse, StageTime};
 use compat::strconv::printable;
 
-use crate::metrics::label;
-use crate::{Evidence, Probe, Scrape, Status};
+use crate::metrics::{DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES, label};
+use crate::{Evidence, Probe, Read, Scrape, Status};
 
 /// etcd records two round trips every 30 s, and the first two include its startup.
 const MIN_ROUND_TRIPS: f64 = 6.0;
@@ -18,8 +18,10 @@ pub(crate) enum State {
     Heard,
     /// It responds to us, but receives nothing from the other members that do.
     Partitioned,
-    /// Its client URL is served with its member ID, but by another cluster.
+    /// Another cluster serves its client URL.
     Stray,
+    /// It does not respond to us, and nothing shows whether it runs.
+    Unknown,
     Down,
     NeverStarted,
 }
@@ -35,6 +37,12 @@ pub(crate) struct Member<'e> {
     pub probes: Vec<&'e Probe>,
     /// The errors of its advertised endpoints.
     pub errors: Vec<String>,
+    /// Another cluster responds at one of them. That alone proves nothing: the URL may be localhost.
+    is_displaced: bool,
+    /// Its host refused a connection at each of them, which a broken network does not do.
+    is_refused: bool,
+    /// The last linearizable read, preferably one that it served. A learner serves none.
+    pub read: Option<&'e Read>,
 }
 
 pub(crate) struct Cluster<'e> {
@@ -48,7 +56,7 @@ impl Probe {
         let of_status = self.status.as_ref().map(|status| &*status.id);
         of_status
             .or(self.report.as_ref().map(|report| &*report.id))
-            .or_else(|| self.scrapes.first()?.label("etcd_server_id", "server_id"))
+            .or_else(|| self.scrapes.first()?.member_id())
     }
 
     /// The ID of the cluster that responded, if it is not the examined one.
@@ -79,17 +87,36 @@ impl<'e> Member<'e> {
                 None => (other != id).then(|| format!("{}: member {other} responds there", probe.endpoint)),
             },
         };
-        let with_id = evidence.probes.iter().filter(|probe| probe.member_id() == Some(id));
-        let (probes, strays): (Vec<_>, Vec<_>) = with_id.partition(|probe| probe.other_cluster(evidence).is_none());
-        let is_stray = strays.iter().any(|probe| probe.advertised_by.as_deref() == Some(id));
+        let is_own = |probe: &&Probe| probe.other_cluster(evidence).is_none();
+        let with_id = |probe: &&Probe| probe.member_id() == Some(id);
+        let probes: Vec<_> = evidence.probes.iter().filter(is_own).filter(with_id).collect();
+        let is_stray = advertised.clone().any(|probe| !is_own(&probe) && with_id(&probe));
+        let is_refused = |probe: &Probe| probe.member_id().is_none() && probe.failure().contains("connection refused");
+        let reads = evidence.probes.iter().filter(is_own).filter_map(|probe| {
+            let read = probe.reads.last()?;
+            (read.member == id || read.member.is_empty() && with_id(&probe) && !probe.is_intermediary()).then_some(read)
+        });
+        let is_learner = info.map_or_else(
+            || {
+                probes
+                    .iter()
+                    .any(|probe| probe.scrapes.last().and_then(|it| it.sum("etcd_server_is_learner")) == Some(1.0))
+            },
+            |info| info.is_learner,
+        );
         Member {
             id: printable(id),
             name: printable(info.map(|info| &*info.name).filter(|name| !name.is_empty()).unwrap_or(id)),
-            is_learner: info.is_some_and(|info| info.is_learner),
+            is_learner,
             info,
             state: if is_stray { State::Stray } else { State::Responding },
             probes: if is_stray { Vec::new() } else { probes },
+            is_displaced: advertised.clone().any(|probe| !is_own(&probe)),
+            is_refused: advertised.clone().next().is_some() && advertised.clone().all(is_refused),
             errors: advertised.filter_map(failure).collect(),
+            read: reads
+                .filter(|_| !is_stray && !is_learner)
+                .min_by_key(|read| (!read.error.is_empty(), read.revision == 0)),
         }
     }
 
@@ -129,6 +156,23 @@ impl<'e> Member<'e> {
 
     pub fn last(&self, selector: &str) -> Option<f64> {
         self.scrapes().last()?.sum(selector)
+    }
+
+    /// The size of the database file, its part in use, and the quota, from the metrics or else the status.
+    pub fn sizes(&self) -> [Option<f64>; 3] {
+        let reported = self
+            .status()
+            .map_or([0; 3], |it| [it.database_bytes, it.in_use_bytes, it.quota_bytes]);
+        let names = [DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES];
+        std::array::from_fn(|n| Some(self.last(names[n]).unwrap_or(reported[n] as f64)).filter(|bytes| *bytes > 0.0))
+    }
+
+    pub fn serves_reads(&self) -> bool {
+        self.read.is_some_and(|read| read.error.is_empty())
+    }
+
+    pub fn read_error(&self) -> Option<&'e str> {
+        Some(&*self.read?.error).filter(|error| !error.is_empty())
     }
 
     /// The change during the examination. A series appears with its first increment.
@@ -228,6 +272,10 @@ impl<'e> Member<'e> {
         }
     }
 
+    fn is_connected_to(&self, other: &Member<'_>) -> bool {
+        (self.report().is_some() || self.window().is_some()) && !self.cannot_reach(other)
+    }
+
     /// In seconds. For etcd, it is the median since the member started.
     pub fn round_trip_to(&self, other: &Member<'_>) -> Option<f64> {
         let seconds = match self.report() {
@@ -257,7 +305,8 @@ impl<'e> Cluster<'e> {
                 .filter(|(_, value)| *value > 0.0);
             let ids = known
                 .filter_map(|(labels, _)| label(labels, "Remote"))
-                .chain(evidence.probes.iter().filter_map(Probe::member_id));
+                .chain(evidence.probes.iter().filter_map(Probe::member_id))
+                .chain(evidence.probes.iter().flat_map(|probe| probe.responders.keys()).map(String::as_str));
             members.extend(BTreeSet::from_iter(ids).into_iter().map(|id| Member::new(evidence, id, None)));
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -272,10 +321,11 @@ impl<'e> Cluster<'e> {
     }
 
     fn state_of(&self, member: &Member<'e>) -> State {
-        if member.state == State::Stray {
-            return State::Stray;
-        }
         let observers: Vec<&Member<'e>> = self.responding().filter(|other| other.id != member.id).collect();
+        let is_heard = observers.iter().any(|other| other.hears(member));
+        if member.state == State::Stray {
+            return if is_heard { State::Heard } else { State::Stray };
+        }
         if !member.probes.is_empty() {
             let is_silent = |other: &&Member<'e>| !member.hears(other);
             let is_cut = |other: &&Member<'e>| is_silent(other) && (other.leads() || other.cannot_reach(member));
@@ -288,21 +338,38 @@ impl<'e> Cluster<'e> {
                 State::Responding
             };
         }
-        if observers.iter().any(|other| other.hears(member)) {
+        if is_heard || member.serves_reads() {
             return State::Heard;
         }
         if member.info.is_some_and(|info| info.client_urls.is_empty()) {
             return State::NeverStarted;
         }
-        // The leader hears from every member that is up. Followers exchange no messages, so without the leader's metrics
-        // an open connection has to do.
-        let is_denied = observers.iter().any(|other| other.window().is_some() && other.leads());
-        let is_connected = |other: &&Member<'e>| other.knows_leader() && !other.cannot_reach(member);
-        if !is_denied && observers.iter().any(is_connected) {
+        // A leader with a quorum hears from every member that is up. Without one, we may be the ones who are cut off.
+        let is_witness =
+            |other: &&Member<'e>| other.window().is_some() && other.leads() && other.read_error().is_none();
+        // An advertised URL can be wrong from here, so a refusal needs a second sign.
+        let is_missed = !self.serves_reads() || observers.iter().any(|other| other.cannot_reach(member));
+        if observers.iter().any(is_witness) || member.is_refused && is_missed {
+            if member.is_displaced { State::Stray } else { State::Down }
+        } else if self.serves_reads() && observers.iter().any(|other| other.is_connected_to(member)) {
             State::Heard
         } else {
-            State::Down
+            State::Unknown
         }
+    }
+
+    /// Whether a linearizable read succeeded, which proves that there is a quorum.
+    pub fn serves_reads(&self) -> bool {
+        let probes = self
+            .evidence
+            .probes
+            .iter()
+            .filter(|probe| probe.other_cluster(self.evidence).is_none());
+        let is_listed = |probe: &&Probe| probe.member_id().is_none_or(|id| self.member(id).is_some());
+        probes
+            .filter(is_listed)
+            .filter_map(|probe| probe.reads.last())
+            .any(|read| read.error.is_empty())
     }
 
     pub fn responding(&self) -> impl Iterator<Item = &Member<'e>> + Clone {

@@ -33,6 +33,10 @@ pub struct Evidence {
     pub cluster_id: String,
     pub members: Vec<MemberInfo>,
     pub probes: Vec<Probe>,
+    /// Of the members that returned one.
+    pub hashes: Vec<Hash>,
+    /// Why another member returned none.
+    pub hash_error: String,
 }
 
 /// The evidence from one endpoint.
@@ -63,6 +67,35 @@ pub struct Probe {
     pub is_kubernetes: bool,
     /// The key of the prefix quotas exists. Checked only for a member without a recorder.
     pub has_prefix_quotas: bool,
+    /// Each began after the one before it had ended at every endpoint.
+    pub reads: Vec<Read>,
+    /// The members that responded here, each with its cluster's ID if that is known.
+    pub responders: BTreeMap<String, String>,
+    /// It lists proxies in place of members.
+    pub is_proxy: bool,
+}
+
+/// A linearizable read.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Read {
+    /// Empty if the response named none.
+    pub member: String,
+    /// 0 if the response named none.
+    pub revision: i64,
+    pub took_us: u64,
+    /// Empty if it succeeded.
+    pub error: String,
+}
+
+/// A member's HashKV.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Hash {
+    pub member: String,
+    pub revision: i64,
+    pub compact_revision: i64,
+    pub hash: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -75,6 +108,10 @@ pub struct Status {
     pub version: String,
     /// Alarms, as `endpoint status` prints them.
     pub errors: Vec<String>,
+    pub database_bytes: i64,
+    pub in_use_bytes: i64,
+    /// 0 before etcd 3.6.
+    pub quota_bytes: i64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,6 +119,34 @@ pub struct Status {
 struct Bundle<E> {
     doctor_bundle_format: u64,
     evidence: E,
+}
+
+impl Probe {
+    /// Whether it is a proxy or a load balancer, and not a member.
+    pub fn is_intermediary(&self) -> bool {
+        self.is_proxy || self.responders.len() > 1
+    }
+
+    /// Records who responded. Behind an intermediary, keeps only what is known to come from one member: the difference
+    /// between two members' counters means nothing.
+    pub fn attribute(&mut self) {
+        let of_status = self.status.iter().map(|status| (&status.id, &status.cluster_id));
+        let named = of_status.chain(self.report.iter().map(|report| (&report.id, &report.cluster_id)));
+        self.responders.extend(named.map(|(id, cluster)| (id.clone(), cluster.clone())));
+        let readers = self.reads.iter().map(|read| &*read.member).filter(|id| !id.is_empty());
+        for id in self.scrapes.iter().filter_map(Scrape::member_id).chain(readers) {
+            self.responders.entry(id.to_owned()).or_default();
+        }
+        if !self.is_intermediary() {
+            return;
+        }
+        let owner = self.member_id().map(str::to_owned);
+        self.scrapes.retain(|scrape| scrape.member_id() == owner.as_deref());
+        self.report.take_if(|report| Some(&report.id) != owner.as_ref());
+        (self.clock_offset_ms, self.certificate_expiry_seconds) = (None, None);
+        self.flags.clear();
+        self.response_times_us.clear();
+    }
 }
 
 impl Evidence {

@@ -3,11 +3,13 @@
 //! Invariants:
 //!
 //! - A diagnosis depends only on the evidence, so a saved bundle gives the same one anywhere and at any time.
-//! - Missing evidence is never a finding about a member, and never a sign of health: it is listed as not checked.
+//! - Health needs proof from every member, and what is out of reach is unknown, not down. `ARCHITECTURE.md` has these.
 //! - Evidence is untrusted. No text in a diagnosis has a control character, and no command quotes a name.
 
+mod agreement;
 mod cluster;
 mod evidence;
+mod headline;
 mod metrics;
 mod render;
 mod rules;
@@ -16,10 +18,12 @@ mod tests;
 
 use serde::Serialize;
 
-pub use evidence::{Evidence, Probe, Status, flags_of_command_line};
+pub use agreement::{HashPlan, plan_hashes};
+pub use evidence::{Evidence, Hash, Probe, Read, Status, flags_of_command_line};
 pub use metrics::Scrape;
 
 use cluster::{Cluster, Member, State};
+use headline::Headline;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -73,33 +77,17 @@ pub struct Diagnosis {
 pub fn diagnose(evidence: &Evidence) -> Diagnosis {
     let cluster = Cluster::new(evidence);
     let findings = rules::run(&cluster);
-    let is_hung = |member: &Member<'_>| {
-        findings
-            .iter()
-            .any(|finding| finding.id == "hung-disk" && finding.member == member.name)
-    };
-    let working_voters = || cluster.voters().filter(|member| member.is_up() && !is_hung(member));
-    let (working, zones) = (working_voters().count(), rules::zone_summary(working_voters(), cluster.quorum()));
-    let failures_tolerated = working.checked_sub(cluster.quorum()).filter(|_| cluster.has_leader());
-    let voters = format!("{working} of {} working", render::count(cluster.voters().count() as u64, "voter"));
-    let summary = match failures_tolerated {
-        _ if cluster.members.is_empty() => "No endpoint responded, so the state of the cluster is unknown.".to_owned(),
-        None => format!("The cluster has no quorum ({voters}), and cannot commit writes."),
-        Some(0) => format!("The cluster survives no further failure ({voters})."),
-        Some(spare) => format!(
-            "The cluster survives {} ({voters}).{zones}",
-            render::count(spare as u64, "more failure")
-        ),
-    };
-    let lowest = if failures_tolerated.is_none() {
-        Severity::Critical
-    } else {
-        Severity::Healthy
+    let headline = Headline {
+        cluster: &cluster,
+        findings: &findings,
     };
     Diagnosis {
-        severity: findings.iter().map(|finding| finding.severity).fold(lowest, Severity::max),
-        summary,
-        failures_tolerated,
+        severity: findings
+            .iter()
+            .map(|finding| finding.severity)
+            .fold(Severity::Healthy, Severity::max),
+        summary: headline.text(),
+        failures_tolerated: headline.failures_tolerated(),
         members: cluster.members.iter().map(|member| summarize(&cluster, member)).collect(),
         unchecked: rules::unchecked(&cluster)
             .iter()
@@ -111,7 +99,7 @@ pub fn diagnose(evidence: &Evidence) -> Diagnosis {
 
 fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
     let leader = cluster.leader();
-    let bytes = |name| member.last(name).map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
+    let [database_bytes, _, quota_bytes] = member.sizes().map(|bytes| bytes.map(|bytes| bytes as u64));
     MemberSummary {
         name: member.name.clone(),
         id: member.id.clone(),
@@ -125,6 +113,7 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             State::Heard => "up, not examined",
             State::Partitioned => "partitioned",
             State::Stray => "in another cluster",
+            State::Unknown => "unknown",
             State::Down => "down",
             State::NeverStarted => "never started",
         },
@@ -140,7 +129,7 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             .map(|version| compat::strconv::printable(&version).to_string()),
         lag: leader.and_then(|leader| Some((leader.last(metrics::COMMITTED)? - member.last(metrics::APPLIED)?) as u64)),
         round_trip_ms: leader.and_then(|leader| leader.round_trip_to(member)).map(|seconds| seconds * 1e3),
-        database_bytes: bytes(metrics::DATABASE_BYTES),
-        quota_bytes: bytes(metrics::QUOTA_BYTES),
+        database_bytes,
+        quota_bytes,
     }
 }

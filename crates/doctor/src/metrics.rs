@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) const APPLIED: &str = "etcd_server_proposals_applied_total";
 pub(crate) const COMMITTED: &str = "etcd_server_proposals_committed_total";
 pub(crate) const DATABASE_BYTES: &str = "etcd_mvcc_db_total_size_in_bytes";
+pub(crate) const IN_USE_BYTES: &str = "etcd_mvcc_db_total_size_in_use_in_bytes";
+pub(crate) const REVISION: &str = "etcd_debugging_mvcc_current_revision";
+pub(crate) const COMPACT_REVISION: &str = "etcd_debugging_mvcc_compact_revision";
+pub(crate) const LAST_COMPACTION: &str = "etcd_debugging_mvcc_db_compaction_last";
 pub(crate) const QUOTA_BYTES: &str = "etcd_server_quota_backend_bytes";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,7 +37,11 @@ impl Scrape {
             at_ms,
             series: text.lines().filter_map(sample).collect(),
         };
-        scrape.label("etcd_server_id", "server_id").is_some().then_some(scrape)
+        scrape.member_id().is_some().then_some(scrape)
+    }
+
+    pub(crate) fn member_id(&self) -> Option<&str> {
+        self.label("etcd_server_id", "server_id")
     }
 
     /// The labels and value of each series of a metric.

@@ -1,9 +1,9 @@
 //! Clients with expensive reads or slow watches.
 
 use super::warning;
-use crate::Finding;
 use crate::cluster::{Cluster, Member};
 use crate::render::{count, size, time};
+use crate::{Finding, Scrape};
 
 /// This many large reads within the window are a pattern. Fewer may be a client's restart, or an export.
 const MIN_LARGE_READS: usize = 3;
@@ -12,6 +12,10 @@ const LARGE_READ_BYTES: f64 = (16 << 20) as f64;
 const SLOW_RANGE_SECONDS: f64 = 0.1;
 /// A watch that starts in the past lags for a moment, too.
 const SLOW_WATCH_MS: u64 = 3000;
+/// Far more watchers or leases than a large Kubernetes cluster has.
+const MANY: f64 = 50_000.0;
+/// Less cannot be told from churn.
+const MIN_LEAK_PER_SECOND: f64 = 10.0;
 
 /// " at KEY from ADDRESS", unless the report was redacted.
 fn origin(key: &str, address: &str) -> String {
@@ -51,9 +55,11 @@ pub(super) fn expensive_ranges(cluster: &Cluster<'_>) -> Vec<Finding> {
         let slow = last
             .histogram("etcd_server_range_duration_seconds", Some(first))
             .above(SLOW_RANGE_SECONDS);
-        let ranges = member
+        let own = member.probes.iter().map(|probe| probe.reads.len()).sum::<usize>() as f64;
+        let all = member
             .change("grpc_server_handled_total grpc_method=Range")
             .filter(|ranges| *ranges > 0.0)?;
+        let ranges = (all - own).max(1.0);
         let bytes = member.change("etcd_network_client_grpc_sent_bytes_total")?;
         let evidence = format!(
             "Just now, it served {ranges} ranges and sent {}. {slow} took over {}.",
@@ -103,4 +109,36 @@ pub(super) fn slow_watchers(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some(warning("slow-watchers", member, &evidence, advice))
     };
     cluster.responding().filter_map(describe).collect()
+}
+
+/// A leak goes on at about the rate that has built it up.
+pub(super) fn leaks(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe =
+        |member: &Member<'_>, (id, noun, advice): (&'static str, &str, &str), count: fn(&Scrape) -> Option<f64>| {
+            let (first, last) = member.window()?;
+            let now = count(last).filter(|count| *count >= MANY)?;
+            let rate = (now - count(first)?) * 1e3 / last.at_ms.saturating_sub(first.at_ms).max(1) as f64;
+            let evidence = format!("It has {now} {noun}, and gains {rate:.0} a second.");
+            (rate >= MIN_LEAK_PER_SECOND.max(now / cluster.uptime(member)?.max(1.0) / 4.0))
+                .then(|| warning(id, member, &evidence, advice))
+        };
+    let watchers = (
+        "watchers-growing",
+        "watchers",
+        "Find the client that opens watches and does not cancel them.",
+    );
+    let leases = (
+        "leases-growing",
+        "leases",
+        "Find the client that grants a lease for each write, and make it reuse one.",
+    );
+    let live = |scrape: &Scrape| {
+        Some(scrape.sum("etcd_debugging_lease_granted_total")? - scrape.sum("etcd_debugging_lease_revoked_total")?)
+    };
+    let open = |scrape: &Scrape| scrape.sum("etcd_debugging_mvcc_watcher_total");
+    let of_watchers = cluster.responding().filter_map(|member| describe(member, watchers, open));
+    // All members have the same leases.
+    of_watchers
+        .chain(cluster.responding().find_map(|member| describe(member, leases, live)))
+        .collect()
 }

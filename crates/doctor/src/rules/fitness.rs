@@ -35,7 +35,8 @@ fn explain(cause: &str) -> (&'static str, &'static str) {
 pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (labels, _) = member.scrapes().last()?.each("quorate_unfit").find(|(_, value)| *value > 0.0)?;
-        let cause = label(labels, "cause")?;
+        // A quarantine has its own finding.
+        let cause = label(labels, "cause").filter(|cause| *cause != "damaged")?;
         let (reason, advice) = explain(cause);
         let action = match member.last("etcd_server_feature_enabled name=StepAside") {
             _ if member.is_learner => "falls behind the voters",

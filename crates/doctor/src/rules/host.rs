@@ -1,5 +1,7 @@
 //! A member's disk, CPU and clock.
 
+use api::pb::quorate::StageTime;
+
 use super::{finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::COMMITTED;
@@ -12,9 +14,10 @@ const DISK_ADVICE: &str = "Check the volume of its data directory with `iostat -
 /// A WAL sync, and a database commit, for which no request waits: the stage, its name, and how many seconds are a stall.
 const DISK_STAGES: [(&str, &str, f64); 2] = [("fsync", "A WAL fsync", 1.0), ("commit", "A database commit", 5.0)];
 const SLOW_MEDIAN_SECONDS: f64 = 0.02;
-const SLOW_P99_SECONDS: f64 = 0.25;
-/// Fewer observations than these give no median, and no p99.
-const MIN_COUNTS: (f64, f64) = (5.0, 300.0);
+const SPIKE_SECONDS: f64 = 0.25;
+const MIN_SPIKES: f64 = 4.0;
+/// Fewer observations give no median.
+const MIN_FSYNCS: f64 = 5.0;
 /// Half of the default heartbeat interval.
 const LATE_SECONDS: f64 = 0.05;
 const MIN_LOST_SECONDS: f64 = 0.25;
@@ -32,7 +35,7 @@ pub(super) fn hung_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
     // In etcd, a sync that never returns is in no metric.
     let inferred = |member: &Member<'_>| {
         let leader = cluster.leader().filter(|_| member.report().is_none())?;
-        let synced = leader.change(FSYNCS).filter(|syncs| *syncs >= MIN_COUNTS.0)?;
+        let synced = leader.change(FSYNCS).filter(|syncs| *syncs >= MIN_FSYNCS)?;
         let is_stuck = member.change(FSYNCS)? == 0.0 && member.change(COMMITTED)? == 0.0 && member.hears(leader);
         let is_installing = member
             .last("etcd_network_snapshot_receive_inflights_total")
@@ -53,14 +56,16 @@ pub(super) fn hung_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
 pub(super) fn slow_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (count, median, p99, when) = fsync_times(member)?;
-        if median < SLOW_MEDIAN_SECONDS && (count < MIN_COUNTS.1 || p99 < SLOW_P99_SECONDS) {
-            return None;
-        }
-        let evidence = format!(
-            "The median WAL fsync took {}, and the p99 {} ({count} fsyncs {when}). etcd recommends a p99 under 10 ms.",
-            time(median),
-            time(p99)
-        );
+        let times = if median >= SLOW_MEDIAN_SECONDS {
+            format!(
+                "The median WAL fsync took {}, and the p99 {} ({count} fsyncs {when}).",
+                time(median),
+                time(p99)
+            )
+        } else {
+            spikes(member)?
+        };
+        let evidence = format!("{times} etcd recommends a p99 under 10 ms.");
         let leads = cluster.leader().is_some_and(|leader| leader.id == member.id) && cluster.voters().count() > 1;
         let meanwhile = if leads {
             " Meanwhile, run `etcdctl move-leader ID` with another member's ID."
@@ -77,15 +82,38 @@ pub(super) fn slow_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
+/// Slow fsyncs among fast ones. They are too rare for the examination alone to show them.
+fn spikes(member: &Member<'_>) -> Option<String> {
+    let scraped = |since, when: &str| {
+        let times = member.scrapes().last()?.histogram(FSYNC, since);
+        let slow = times.above(SPIKE_SECONDS);
+        let text = format!("{slow} of {} WAL fsyncs {when} took over {}.", times.count(), time(SPIKE_SECONDS));
+        (slow >= MIN_SPIKES.max(times.count() / 100.0)).then_some(text)
+    };
+    let is_spiky = |(_, times): &(f64, &StageTime)| times.p99_us as f64 / 1e6 >= SPIKE_SECONDS;
+    let spiky = member.stage("fsync", 300).filter(is_spiky).count();
+    let recorded = format!(
+        "The p99 of WAL fsyncs exceeded {} in {spiky} periods of 10 s in the last 5 min.",
+        time(SPIKE_SECONDS)
+    );
+    // A recorder shows whether the spikes have ended.
+    let may_last = spiky > 0 || member.report().is_none();
+    member
+        .window()
+        .and_then(|(first, _)| scraped(Some(first), "just now"))
+        .or_else(|| scraped(None, "since it started").filter(|_| may_last))
+        .or((spiky as f64 >= MIN_SPIKES).then_some(recorded))
+}
+
 /// The count, median and p99 of the most recent period with enough fsyncs, and that period.
 fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
     let scraped = |since, when: &str| {
         let times = member.scrapes().last()?.histogram(FSYNC, since);
-        (times.count() >= MIN_COUNTS.0)
+        (times.count() >= MIN_FSYNCS)
             .then(|| (times.count(), times.quantile(0.5), times.quantile(0.99), when.to_owned()))
     };
     let recorded = || {
-        let (age, times) = member.stage("fsync", 300).find(|(_, times)| times.count as f64 >= MIN_COUNTS.0)?;
+        let (age, times) = member.stage("fsync", 300).find(|(_, times)| times.count as f64 >= MIN_FSYNCS)?;
         let when = if age < 1.0 {
             "just now".to_owned()
         } else {

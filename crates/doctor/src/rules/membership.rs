@@ -1,8 +1,8 @@
 //! Quorum, absent members and elections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{finding, names, urls_for_shell};
+use super::{finding, names, urls_for_shell, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::{count, time};
 use crate::{Finding, Probe, Severity};
@@ -18,17 +18,36 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
                       --listen-metrics-urls: run `etcdctl doctor --endpoints=METRICS-URL`.";
         return vec![finding("unreachable", Severity::Critical, None, &failures.join("; "), advice)];
     }
-    let absent: Vec<&Member<'_>> = cluster.voters().filter(|member| !member.is_up()).collect();
-    let (up, needed) = (cluster.voters().count() - absent.len(), cluster.quorum());
+    if cluster.serves_reads() {
+        return Vec::new();
+    }
+    let (unknown, absent): (Vec<_>, Vec<_>) = cluster
+        .voters()
+        .filter(|member| !member.is_up())
+        .partition(|member| member.state == State::Unknown);
+    let (up, needed) = (cluster.voters().count() - absent.len() - unknown.len(), cluster.quorum());
+    let fails = !cluster.has_leader() || cluster.responding().any(|member| member.read_error().is_some());
+    if !unknown.is_empty() && up + unknown.len() >= needed && (up < needed || !fails) {
+        let evidence = format!(
+            "The members that respond have no quorum. There is no response from {}: either they are down, or this host is \
+             cut off from them.",
+            names(unknown)
+        );
+        let advice = "Run `etcdctl doctor` on one of their hosts, and check the network between the hosts. Recover nothing \
+                      while they may be running: that would create a second cluster.";
+        return Vec::from_iter(
+            fails.then(|| finding("quorum-unreachable", Severity::Critical, None, &evidence, advice)),
+        );
+    }
     let (evidence, advice) = if up < needed {
         (
             format!(
-                "A quorum needs {}, and {up} can take part. Absent: {}.",
+                "A quorum needs {}, and {up} can take part. Absent, unless a firewall rejects this host: {}.",
                 count(needed as u64, "voter"),
                 names(absent)
             ),
-            "Start the absent members with their data directories. Only if their data is lost, stop a survivor and run \
-             `etcdutl recover --data-dir=DIR --dry-run` there.",
+            "Start the absent members with their data directories. Only if you have seen on their hosts that their data \
+             is lost, stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there.",
         )
     } else if !cluster.has_leader() {
         (
@@ -55,12 +74,12 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
             format!(" ({})", errors.join("; "))
         };
         // A membership change needs a quorum.
-        let replace = |when: &str| match cluster.voters().filter(|voter| voter.is_up()).count() >= cluster.quorum() {
+        let replace = |when: &str| match cluster.serves_reads() {
             true => format!(" {when}, run `etcdctl member replace {id} --peer-urls={}`.", urls_for_shell(&urls)),
             false => String::new(),
         };
         let (name, evidence, advice) = match member.state {
-            State::Responding | State::Heard => return None,
+            State::Responding | State::Heard | State::Unknown => return None,
             State::Down => (
                 "member-down",
                 format!("It does not respond, and no other member hears from it{errors}."),
@@ -136,16 +155,48 @@ pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
 
 pub(super) fn foreign_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
     let foreign = |probe: &Probe| {
-        let is_foreign = |id: &&str| match cluster.member(id) {
-            Some(member) => member.state != State::Stray && probe.other_cluster(cluster.evidence).is_some(),
-            None => true,
-        };
-        let id = probe.member_id().filter(is_foreign)?;
+        let is_foreign = |id: &&str| cluster.member(id).is_none() || probe.other_cluster(cluster.evidence).is_some();
+        let is_stray = |id: &str| cluster.member(id).is_some_and(|member| member.state == State::Stray);
+        let is_reported = probe.advertised_by.as_deref().into_iter().chain(probe.member_id()).any(is_stray);
+        let id = probe.member_id().filter(is_foreign).filter(|_| !is_reported)?;
         let evidence = format!("{} is served by {id}, which is not a member of this cluster.", probe.endpoint);
         let advice = "Find out which cluster your clients mean: compare `etcdctl member list` at each endpoint.";
         Some(finding("foreign-endpoint", Severity::Warning, None, &evidence, advice))
     };
     cluster.evidence.probes.iter().filter_map(foreign).collect()
+}
+
+pub(super) fn mixed_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |probe: &Probe| {
+        let ids = BTreeSet::from_iter(probe.responders.values().map(String::as_str).filter(|id| !id.is_empty()));
+        let ids = Vec::from_iter(ids);
+        let evidence = format!("{} leads to members of different clusters: {}.", probe.endpoint, ids.join(", "));
+        let advice = "Compare `etcdctl endpoint status` at each backend of that name, and remove the other cluster's \
+                      members from it. Keep their data: clients may have written there.";
+        (ids.len() > 1).then(|| finding("endpoint-mixes-clusters", Severity::Critical, None, &evidence, advice))
+    };
+    cluster.evidence.probes.iter().filter_map(describe).collect()
+}
+
+pub(super) fn waiting_learners(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let lagging = super::network::lagging(cluster);
+    let describe = |member: &Member<'_>| {
+        let keeps_up = member.state == State::Responding && !lagging.iter().any(|found| found.member == member.name);
+        let advice = format!(
+            "If it should vote, run `etcdctl member promote {}`. If it is a permanent copy, start it with Quorate's --standby.",
+            member.id
+        );
+        (member.is_learner && keeps_up && member.window().is_some() && member.last("quorate_standby") != Some(1.0))
+            .then(|| {
+                warning(
+                    "learner-not-promoted",
+                    member,
+                    "It is a learner that keeps up, and does not vote.",
+                    &advice,
+                )
+            })
+    };
+    cluster.responding().filter_map(describe).collect()
 }
 
 pub(super) fn even_count(cluster: &Cluster<'_>) -> Vec<Finding> {
@@ -157,6 +208,10 @@ pub(super) fn even_count(cluster: &Cluster<'_>) -> Vec<Finding> {
         "{voters} voters survive no more failures than {}, and need a larger quorum.",
         voters - 1
     );
-    let advice = "Add a member with `etcdctl member add NAME --learner --peer-urls=URL` and promote it, or remove one.";
+    let is_candidate = |member: &&Member<'_>| member.is_learner && member.last("quorate_standby") != Some(1.0);
+    let advice = match cluster.members.iter().find(is_candidate) {
+        Some(learner) => &format!("Once {} has caught up, run `etcdctl member promote {}`.", learner.name, learner.id),
+        None => "Add a member with `etcdctl member add NAME --learner --peer-urls=URL` and promote it, or remove one.",
+    };
     vec![finding("even-member-count", Severity::Warning, None, &evidence, advice)]
 }

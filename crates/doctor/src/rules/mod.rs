@@ -1,13 +1,18 @@
 //! The rules, in the order of cause and effect. docs/operating/diagnose.md lists their thresholds.
 
+mod audit;
 mod clients;
+mod damage;
 mod fitness;
 mod host;
 mod membership;
 mod network;
+mod proof;
 mod quotas;
+mod resources;
 mod settings;
 mod storage;
+mod symptoms;
 
 use compat::strconv::printable;
 
@@ -15,6 +20,7 @@ use crate::cluster::{Cluster, Member, State};
 use crate::{Finding, Severity};
 
 pub(crate) use fitness::zone_summary;
+pub(crate) use proof::missing_proof;
 
 type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
 
@@ -23,9 +29,17 @@ const RULES: &[Rule] = &[
     membership::quorum,
     settings::expired_certificates,
     membership::absent,
+    membership::mixed_endpoints,
+    damage::quarantined,
+    damage::members_differ,
     storage::corrupt,
+    settings::rejected_certificates,
+    resources::descriptors,
     host::hung_disk,
+    resources::disk_space,
+    resources::memory,
     host::cpu,
+    resources::restarts,
     network::unreachable,
     network::slow_links,
     host::slow_disk,
@@ -37,16 +51,29 @@ const RULES: &[Rule] = &[
     fitness::unfit,
     fitness::lagging_standby,
     clients::slow_watchers,
+    clients::leaks,
+    symptoms::writes,
+    symptoms::reads,
+    symptoms::errors,
+    proof::unreached,
     storage::backup,
+    audit::gaps,
     host::clock,
+    resources::unclean_stop,
     host::past_stalls,
+    symptoms::slowness,
     membership::elections,
+    damage::repaired,
     settings::expiring_certificates,
     quotas::not_enforced,
+    quotas::covering_kubernetes,
     settings::unequal_flags,
     settings::unequal_versions,
     membership::foreign_endpoints,
+    membership::waiting_learners,
     membership::even_count,
+    storage::ephemeral_backup,
+    proof::unverified,
 ];
 
 pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
@@ -73,7 +100,7 @@ fn urls_for_shell(urls: &str) -> &str {
     if is_plain && !urls.is_empty() { urls } else { "URL" }
 }
 
-fn names<'m, 'e: 'm>(members: impl IntoIterator<Item = &'m Member<'e>>) -> String {
+pub(crate) fn names<'m, 'e: 'm>(members: impl IntoIterator<Item = &'m Member<'e>>) -> String {
     members.into_iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ")
 }
 
@@ -101,19 +128,30 @@ pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
         .iter()
         .filter(|probe| probe.member_id().is_none() && probe.advertised_by.is_none());
     lines.extend(failed.filter(|_| !cluster.members.is_empty()).map(crate::Probe::failure));
+    let intermediaries = cluster.evidence.probes.iter().filter(|probe| probe.is_intermediary());
+    lines.extend(intermediaries.map(|probe| {
+        format!(
+            "{}: it is {}, whose own health is not examined.",
+            probe.endpoint,
+            proof::kind(probe)
+        )
+    }));
     lines
 }
 
 fn gaps(member: &Member<'_>) -> Vec<String> {
-    if member.state == State::Heard {
+    if matches!(member.state, State::Heard | State::Unknown) {
+        let heard = if member.state == State::Heard {
+            " but its Raft traffic"
+        } else {
+            ""
+        };
         let reason = if member.errors.is_empty() {
             "its client URL is unknown".to_owned()
         } else {
             member.errors.join("; ")
         };
-        return vec![format!(
-            "everything but its Raft traffic ({reason}). Add a URL that reaches it to --endpoints."
-        )];
+        return vec![format!("everything{heard} ({reason}). Add a URL that reaches it to --endpoints.")];
     }
     let Some(probe) = member.probes.first() else { return Vec::new() };
     let error = |request: &str| member.probes.iter().map(|probe| probe.errors.get(request)).min().flatten();
@@ -127,7 +165,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         ));
     }
     if member.report().is_none() {
-        gaps.push("past stalls, causes of elections, cgroup throttling, peer and CA certificates, and which prefix or client is at fault. These need Quorate's recorder.".to_owned());
+        gaps.push("disk space, memory and CPU limits, past stalls, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate.".to_owned());
     } else if let Some(reason) = error("Report") {
         gaps.push(format!(
             "key names and client addresses ({reason}). These need a client URL and the root role."

@@ -23,6 +23,8 @@ pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
         let failing: Vec<&Member<'_>> = cluster
             .responding()
             .filter(|other| other.id != member.id && other.is_up() && other.cannot_reach(member))
+            // A broken link between a voter and a learner is reported once, at the learner.
+            .filter(|other| !other.is_learner || member.is_learner || !member.cannot_reach(other))
             .collect();
         let error = failing
             .iter()

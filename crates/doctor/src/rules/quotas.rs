@@ -6,7 +6,8 @@ use quotas::KEY;
 
 use super::{finding, warning};
 use crate::cluster::{Cluster, Member};
-use crate::{Finding, Severity};
+use crate::metrics::label;
+use crate::{Finding, Scrape, Severity};
 
 /// As in the alert `EtcdPrefixQuotaNearlyFull`.
 const NEARLY_FULL: f64 = 0.8;
@@ -85,4 +86,32 @@ pub(super) fn not_enforced(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some(warning("quota-not-enforced", member, &evidence, advice))
     };
     cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn covering_kubernetes(cluster: &Cluster<'_>) -> Vec<Finding> {
+    const OWN_KEYS: &str = "/registry/masterleases/";
+    let scrapes = cluster.responding().filter_map(|member| member.scrapes().last());
+    let enforced = |scrape: &'_ Scrape| {
+        let limits = scrape
+            .each("quorate_prefix_quota_limit_bytes")
+            .chain(scrape.each("quorate_prefix_quota_limit_keys"));
+        let only_warns = |prefix: &str| {
+            scrape.series.contains_key(&format!(
+                "quorate_prefix_quota_exceeded_total{{action=\"accepted\",prefix=\"{prefix}\"}}"
+            ))
+        };
+        let mut prefixes = limits.filter_map(|(labels, _)| label(labels, "prefix"));
+        prefixes
+            .find(|prefix| OWN_KEYS.starts_with(prefix) && !only_warns(prefix))
+            .map(str::to_owned)
+    };
+    let is_kubernetes = cluster.evidence.probes.iter().any(|probe| probe.is_kubernetes);
+    let describe = |prefix: String| {
+        let evidence = format!(
+            "The quota on {prefix} covers {OWN_KEYS}. Once it is full, an API server that restarts drops out of the kubernetes Service."
+        );
+        let advice = "Set quotas on single resources, such as /registry/events/, and then use `etcdctl quota remove` on this one.";
+        finding("quota-covers-kubernetes", Severity::Warning, None, &evidence, advice)
+    };
+    Vec::from_iter(scrapes.filter(|_| is_kubernetes).find_map(enforced).map(describe))
 }

@@ -13,6 +13,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// cert-manager renews a 90-day certificate with 30 days left.
 const WARNING_SECONDS: f64 = 21.0 * DAY_SECONDS;
 const CRITICAL_SECONDS: f64 = 3.0 * DAY_SECONDS;
+const MIN_REJECTIONS: f64 = 2.0;
+/// Longer than an operator takes to correct a command's flags.
+const LASTING_REJECTION_SECONDS: f64 = 180.0;
 
 fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
@@ -55,6 +58,26 @@ pub(super) fn expired_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
 
 pub(super) fn expiring_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
     certificates(cluster, false)
+}
+
+pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>, (listener, id): (&str, &'static str)| {
+        let series = |name: &str| format!("quorate_rejected_certificates_{name} listener={listener}");
+        let when = match (member.last(&series("streak_seconds"))?, member.change(&series("total"))) {
+            (streak, _) if streak >= LASTING_REJECTION_SECONDS => format!("for {}", time(streak)),
+            (_, Some(count)) if count >= MIN_REJECTIONS => format!("{count} times just now"),
+            _ => return None,
+        };
+        let evidence = format!("TLS handshakes of {listener}s have failed {when}, because of a certificate.");
+        let advice = "Search its log for \"rejected connection\", which names the address and the reason. With kubeadm, run \
+                      `kubeadm certs check-expiration` on that host.";
+        Some(finding(id, Severity::Warning, Some(member), &evidence, advice))
+    };
+    let kinds = [("peer", "peer-certificates-rejected"), ("client", "client-certificates-rejected")];
+    kinds
+        .into_iter()
+        .flat_map(|kind| cluster.responding().filter_map(move |member| describe(member, kind)))
+        .collect()
 }
 
 /// If members differ in a value: the first member with the rarest value, and a list of the members by value.

@@ -6,12 +6,10 @@ use api::pb::quorate::{SpaceResponse, SpaceRow};
 
 use super::{finding, warning};
 use crate::cluster::{Cluster, Member};
-use crate::metrics::{DATABASE_BYTES, QUOTA_BYTES, label};
+use crate::metrics::{COMPACT_REVISION, IN_USE_BYTES, LAST_COMPACTION, QUOTA_BYTES, REVISION, label};
 use crate::render::{size, time};
 use crate::{Finding, Severity};
 
-const IN_USE_BYTES: &str = "etcd_mvcc_db_total_size_in_use_in_bytes";
-const REVISION: &str = "etcd_debugging_mvcc_current_revision";
 /// Shares of the quota: for a forecast, a warning and a critical finding.
 const QUOTA_SHARES: (f64, f64, f64) = (0.5, 0.8, 0.95);
 const FORECAST_SECONDS: f64 = 4.0 * 3600.0;
@@ -118,21 +116,54 @@ fn growth(member: &Member<'_>) -> Option<(f64, f64)> {
     (bytes > 0.0 && seconds > 0.0).then(|| (bytes / seconds, seconds))
 }
 
+fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -> String {
+    // An open snapshot keeps etcd from reusing pages, and a defragmentation blocks the member until it has ended.
+    let sends_snapshot = |member: &&Member<'_>| {
+        let calls = |name| {
+            member
+                .last(&format!("grpc_server_{name}_total grpc_method=Snapshot"))
+                .unwrap_or(0.0)
+        };
+        !member.is_quorate() && calls("started") > calls("handled")
+    };
+    if let Some(sender) = cluster.responding().find(sends_snapshot) {
+        return format!(
+            "A client is still reading a snapshot from {}, which makes its database grow. End that backup job, and run the \
+             doctor again. Until then, a defragmentation would freeze the member.",
+            sender.name
+        );
+    }
+    let [file, in_use, _] = member.sizes().map(Option::unwrap_or_default);
+    let compaction = member
+        .last(REVISION)
+        .map_or("a compaction".to_owned(), |at| format!("`etcdctl compaction {at}`"));
+    let disarm = if is_alarmed { " and `etcdctl alarm disarm`" } else { "" };
+    let steps = format!("{compaction}, then `etcdctl defrag --cluster`{disarm}");
+    if history_bytes(member).is_some_and(|history| history + file - in_use < file / 10.0) {
+        format!(
+            "The space is live data. Raise --quota-backend-bytes, or delete unneeded keys. After a deletion, run a compaction, then `etcdctl defrag --cluster`{disarm}."
+        )
+    } else {
+        format!(
+            "To discard the history, run {steps}. If that is not enough, delete unneeded keys and repeat it, or raise --quota-backend-bytes."
+        )
+    }
+}
+
+fn history_bytes(member: &Member<'_>) -> Option<f64> {
+    let space = space(member).last()?;
+    Some(space.rows.iter().chain(&space.other).map(|row| row.history_bytes as f64).sum())
+}
+
 /// One finding, for the member that is or will be full first.
 pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
     let is_alarmed = !alarmed(cluster, "NOSPACE").is_empty();
-    let share = |member: &Member<'_>| {
-        Some(member.last(DATABASE_BYTES)? / member.last(QUOTA_BYTES).filter(|quota| *quota > 0.0)?)
-    };
+    let share = |member: &Member<'_>| Some(member.sizes()[0]? / member.sizes()[2]?);
     let fullest = cluster
         .responding()
         .max_by(|a, b| share(a).unwrap_or(0.0).total_cmp(&share(b).unwrap_or(0.0)));
     let Some(member) = fullest else { return Vec::new() };
-    let (share, quota, in_use) = (
-        share(member).unwrap_or(0.0),
-        member.last(QUOTA_BYTES).unwrap_or(0.0),
-        member.last(IN_USE_BYTES).unwrap_or(0.0),
-    );
+    let (share, [_, in_use, quota]) = (share(member).unwrap_or(0.0), member.sizes().map(Option::unwrap_or_default));
     let forecast = growth(member).map(|(rate, measured)| ((quota - in_use).max(0.0) / rate, measured));
     let is_filling = share >= QUOTA_SHARES.0
         && forecast.is_some_and(|(left, measured)| left < FORECAST_SECONDS && measured >= SUSTAINED_SECONDS);
@@ -145,6 +176,7 @@ pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
         Some((left, measured)) => {
             format!("At the growth of the last {}, it is full in {}.", time(measured), time(left))
         }
+        None if member.window().is_none() => "Its growth is unknown.".to_owned(),
         None => "It is not growing.".to_owned(),
     };
     let sizes = format!(
@@ -158,15 +190,7 @@ pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
         if quota > 0.0 { &sizes } else { "" },
         culprits(member).unwrap_or_default()
     );
-    let advice = format!(
-        "To discard the history, run {}then `etcdctl defrag --cluster`{}. If that is not enough, delete unneeded keys and repeat it, \
-         or raise --quota-backend-bytes.",
-        member.last(REVISION).map_or_else(
-            || "a compaction, ".to_owned(),
-            |revision| format!("`etcdctl compaction {revision}`, ")
-        ),
-        if is_alarmed { " and `etcdctl alarm disarm`" } else { "" }
-    );
+    let advice = how_to_shrink(cluster, member, is_alarmed);
     let severity = if is_alarmed || share >= QUOTA_SHARES.2 {
         Severity::Critical
     } else {
@@ -194,21 +218,11 @@ pub(super) fn no_compaction(cluster: &Cluster<'_>) -> Vec<Finding> {
         COMPACTION_SECONDS.1
     };
     let describe = |member: &Member<'_>| {
-        let (current, compacted) = (
-            member.last(REVISION)?,
-            member.last("etcd_debugging_mvcc_compact_revision")?.max(0.0),
-        );
+        let (current, compacted) = (member.last(REVISION)?, member.last(COMPACT_REVISION)?.max(0.0));
         // The time of the last compaction is lost at a restart.
-        let last = member.last("etcd_debugging_mvcc_db_compaction_last").filter(|last| *last > 0.0);
+        let last = member.last(LAST_COMPACTION).filter(|last| *last > 0.0);
         let since = last.map_or(cluster.uptime(member), |last| Some(cluster.age(last)))?;
-        let history = space(member).last().map(|space| {
-            space
-                .rows
-                .iter()
-                .chain(&space.other)
-                .map(|row| row.history_bytes as f64)
-                .sum::<f64>()
-        });
+        let history = history_bytes(member);
         let is_large = history
             .zip(member.last(QUOTA_BYTES))
             .is_some_and(|(history, quota)| quota > 0.0 && history >= quota / 4.0);
@@ -273,4 +287,15 @@ pub(super) fn backup(cluster: &Cluster<'_>) -> Vec<Finding> {
         ))
     };
     targets.iter().filter_map(describe).collect()
+}
+
+pub(super) fn ephemeral_backup(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let evidence = "Its backup is in the container's own file system, and is deleted with the container.";
+    let advice = "Mount a volume at the directory of --backup-to, or use an object store.";
+    let members = cluster
+        .responding()
+        .filter(|member| member.last("quorate_backup_ephemeral") == Some(1.0));
+    members
+        .map(|member| warning("backup-ephemeral", member, evidence, advice))
+        .collect()
 }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use api::pb::etcdserverpb::{RangeRequest, StatusRequest};
-use api::pb::quorate::{ReportRequest, ReportResponse, SpaceRequest, SpaceResponse};
+use api::pb::quorate::{MetricsRequest, ReportRequest, ReportResponse, SpaceRequest, SpaceResponse};
 use api::{ClusterId, Code, MemberId};
 use doctor::{Evidence, Probe, Scrape, Status};
 use futures_util::future::join_all;
 
 use super::members::{Candidate, Connection, Members};
+use super::verify;
 
 /// The time between the two scrapes, whose difference shows the current activity.
 pub const WINDOW: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ pub async fn examine(members: &Members, window: Duration) -> Evidence {
 async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
     let list = members.discover().await;
     let (time_ms, started) = (unix_ms(SystemTime::now()), Instant::now());
-    let probe = async |candidate: Candidate| {
+    let probe = async |candidate: &Candidate| {
         let probe = match &candidate.connection {
             Ok(connection) => {
                 let examination = Examination {
@@ -54,7 +55,18 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
                     is_interrupted,
                     errors: RefCell::default(),
                 };
-                examination.run(window).await
+                let responders = async {
+                    match candidate.advertised_by {
+                        None => members.responders(connection).await,
+                        Some(_) => BTreeMap::new(),
+                    }
+                };
+                let (probe, responders) = tokio::join!(examination.run(window), responders);
+                Probe {
+                    responders,
+                    is_proxy: connection.is_proxy.get(),
+                    ..probe
+                }
             }
             Err(reason) => Probe {
                 errors: [("Status".to_owned(), reason.clone())].into(),
@@ -62,17 +74,30 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
             },
         };
         Probe {
-            endpoint: candidate.name,
-            advertised_by: candidate.advertised_by,
+            endpoint: candidate.name.clone(),
+            advertised_by: candidate.advertised_by.clone(),
             ..probe
         }
     };
-    Evidence {
+    let endpoints = members.endpoints();
+    let (probes, reads) = tokio::join!(join_all(endpoints.iter().map(probe)), verify::read_twice(&endpoints));
+    let complete = async |((mut probe, reads), endpoint): ((Probe, _), &Candidate)| {
+        probe.reads = reads;
+        if let Ok(connection) = &endpoint.connection {
+            verify::read_by_http(connection, &mut probe).await;
+        }
+        probe.attribute();
+        probe
+    };
+    let mut evidence = Evidence {
         time_ms,
         cluster_id: list.cluster_id,
         members: list.members,
-        probes: join_all(members.endpoints().into_iter().map(probe)).await,
-    }
+        probes: join_all(probes.into_iter().zip(reads).zip(&endpoints).map(complete)).await,
+        ..Evidence::default()
+    };
+    verify::add_hashes(members, &endpoints, &mut evidence).await;
+    evidence
 }
 
 struct Examination<'c> {
@@ -144,11 +169,20 @@ impl Examination<'_> {
             term: status.raft_term,
             version: status.version,
             errors: status.errors,
+            database_bytes: status.db_size,
+            in_use_bytes: status.db_size_in_use,
+            quota_bytes: status.db_size_quota,
         })
     }
 
     async fn scrape(&self) -> Option<Scrape> {
-        let body = self.record_error("/metrics", self.connection.get_body("/metrics").await)?;
+        // A port may serve only gRPC, and a load balancer keeps a gRPC connection at one member.
+        let body = match self.connection.client.metrics(&MetricsRequest {}).await {
+            Ok(response) => Ok(response.text.into()),
+            Err(error) if error.code == Code::DeadlineExceeded => Err(self.members.explain(&error)),
+            Err(_) => self.connection.get_body("/metrics").await,
+        };
+        let body = self.record_error("/metrics", body)?;
         let scrape = Scrape::parse(&String::from_utf8_lossy(&body), self.started.elapsed().as_millis() as u64);
         self.record_error("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
     }

@@ -2,12 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::Duration;
 
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
-use api::pb::quorate::{MemberInfo, ReportResponse};
+use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
 use api::{ClusterId, Code, Error, MemberId, Status};
 use bytes::Bytes;
 use client::{Client, Connector as _, http1};
@@ -25,6 +25,8 @@ use crate::settings::{Login, Settings};
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long other endpoints may take after the first member list, to outvote an endpoint of another cluster.
 const GRACE: Duration = Duration::from_millis(150);
+/// Enough to find a second member behind a load balancer that has up to seven.
+const SAMPLED_CONNECTIONS: usize = 7;
 const MAX_BODY_BYTES: usize = 32 << 20;
 
 pub struct Members {
@@ -35,6 +37,7 @@ pub struct Members {
     login: RefCell<Option<Result<Client, Status>>>,
     /// The last member list. Its client URLs still reach the cluster if the given endpoints fail.
     known: RefCell<Vec<MemberInfo>>,
+    pub hashes: super::verify::HashCache,
 }
 
 #[derive(Default)]
@@ -57,6 +60,7 @@ pub struct Connection {
     pub client: Client,
     pub is_kubernetes: Cell<Option<bool>>,
     pub has_prefix_quotas: Cell<Option<bool>>,
+    pub is_proxy: Cell<bool>,
     endpoint: client::Endpoint,
     dialler: Dialler,
     http: http1::Pool<String>,
@@ -75,6 +79,9 @@ pub fn explain(error: &Status) -> String {
             .next()
             .unwrap_or(reason)
             .replace("Error while dialing: ", ""),
+        _ if error.message.contains("close_notify") => {
+            "the connection was closed; the port may serve only gRPC".to_owned()
+        }
         (Code::DeadlineExceeded, _) => "no response in time".to_owned(),
         (Code::Unimplemented, _) => "not supported by etcd, earlier releases or a metrics URL".to_owned(),
         _ => error.message.to_string(),
@@ -139,6 +146,7 @@ impl Members {
             connections: RefCell::default(),
             login: RefCell::default(),
             known: RefCell::default(),
+            hashes: RefCell::default(),
         })
     }
 
@@ -163,6 +171,40 @@ impl Members {
         }
     }
 
+    fn dialler(&self, protocol: &str, endpoint: &client::Endpoint) -> Result<Dialler, String> {
+        let dialler = self.settings.dialler(protocol, endpoint.is_tls);
+        dialler.map(Dialler::quiet).map_err(|exit| exit.message)
+    }
+
+    fn new_client(&self, endpoint: &client::Endpoint) -> Result<Client, String> {
+        let options = client::Options {
+            endpoints: vec![endpoint.clone()],
+            request_timeout: Some(self.timeout),
+            max_retries: 0,
+            ..client::Options::default()
+        };
+        let client = Client::with_connector(options, self.dialler("h2", endpoint)?);
+        if let Some(Ok(logged_in)) = &*self.login.borrow() {
+            client.share_login(logged_in);
+        }
+        Ok(client)
+    }
+
+    /// The members that new connections to an endpoint lead to, with the IDs of their clusters.
+    pub async fn responders(&self, connection: &Connection) -> BTreeMap<String, String> {
+        let ask = async |_| {
+            let header = self
+                .new_client(&connection.endpoint)
+                .ok()?
+                .status(&StatusRequest {})
+                .await
+                .ok()?
+                .header?;
+            Some((MemberId(header.member_id).to_string(), ClusterId(header.cluster_id).to_string()))
+        };
+        join_all((0..SAMPLED_CONNECTIONS).map(ask)).await.into_iter().flatten().collect()
+    }
+
     fn connect(&self, url: &str) -> Result<Rc<Connection>, String> {
         let endpoint = self.settings.endpoint(url);
         let name = match &endpoint.target {
@@ -172,28 +214,14 @@ impl Members {
         if let Some(connection) = self.connections.borrow().get(&name) {
             return Ok(connection.clone());
         }
-        let dialler = |protocol| {
-            self.settings
-                .dialler(protocol, endpoint.is_tls)
-                .map(Dialler::quiet)
-                .map_err(|exit| exit.message)
-        };
-        let options = client::Options {
-            endpoints: vec![endpoint.clone()],
-            request_timeout: Some(self.timeout),
-            max_retries: 0,
-            ..client::Options::default()
-        };
-        let client = Client::with_connector(options, dialler("h2")?);
-        if let Some(Ok(logged_in)) = &*self.login.borrow() {
-            client.share_login(logged_in);
-        }
-        let (http_dialler, target) = (dialler("http/1.1")?, endpoint.clone());
+        let client = self.new_client(&endpoint)?;
+        let (http_dialler, target) = (self.dialler("http/1.1", &endpoint)?, endpoint.clone());
         let connection = Rc::new(Connection {
             name: name.clone(),
             client,
             is_kubernetes: Cell::default(),
             has_prefix_quotas: Cell::default(),
+            is_proxy: Cell::default(),
             dialler: http_dialler.clone(),
             http: http1::Pool::new(4, move || http_dialler.connect(&target)),
             endpoint,
@@ -234,6 +262,13 @@ impl Members {
             let ReportResponse { cluster_id, members, .. } = connection.json("/diagnostics").await?;
             return Ok(MemberList { cluster_id, members });
         };
+        // A gRPC proxy lists proxies, without a header. Quorate's forwards a report, which lists the members.
+        let Some(header) = list.header else {
+            connection.is_proxy.set(true);
+            let report = connection.client.report(&ReportRequest {}).await;
+            let ReportResponse { cluster_id, members, .. } = report.map_err(|error| explain(&error))?;
+            return Ok(MemberList { cluster_id, members });
+        };
         let info = |member: api::pb::etcdserverpb::Member| MemberInfo {
             id: MemberId(member.id).to_string(),
             name: member.name,
@@ -242,11 +277,7 @@ impl Members {
             is_learner: member.is_learner,
         };
         Ok(MemberList {
-            // A gRPC proxy lists proxies, without a header.
-            cluster_id: list
-                .header
-                .map(|header| ClusterId(header.cluster_id).to_string())
-                .unwrap_or_default(),
+            cluster_id: ClusterId(header.cluster_id).to_string(),
             members: list.members.into_iter().map(info).collect(),
         })
     }

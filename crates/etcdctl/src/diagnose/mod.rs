@@ -5,6 +5,7 @@ mod members;
 mod screen;
 mod top;
 mod usage;
+mod verify;
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -1,10 +1,21 @@
 //! Rules on constructed evidence. `tests/go/cmd/doctor` injects the faults into real clusters.
 
+mod proof;
+mod resources;
+
 use api::pb::quorate::*;
 
 use super::*;
 
 const NOW_SECONDS: i64 = 1_800_000_000;
+
+fn read(id: u64, revision: i64) -> Read {
+    Read {
+        member: id.to_string(),
+        revision,
+        ..Read::default()
+    }
+}
 
 /// A member of three, of which 1 leads.
 fn probe(id: u64) -> Probe {
@@ -36,6 +47,7 @@ fn probe(id: u64) -> Probe {
             ..Default::default()
         }),
         clock_offset_ms: Some((-50, 50)),
+        reads: vec![read(id, 70), read(id, 70)],
         ..Probe::default()
     }
 }
@@ -48,11 +60,18 @@ fn healthy() -> Evidence {
         client_urls: vec![format!("http://m{id}:2379")],
         is_learner: false,
     };
+    let hash = |id: u64| Hash {
+        member: id.to_string(),
+        revision: 70,
+        ..Hash::default()
+    };
     Evidence {
         time_ms: NOW_SECONDS * 1000,
         cluster_id: "c1".to_owned(),
         members: (1..=3).map(member).collect(),
         probes: (1..=3).map(probe).collect(),
+        hashes: (1..=3).map(hash).collect(),
+        ..Evidence::default()
     }
 }
 
@@ -68,11 +87,24 @@ fn set(evidence: &mut Evidence, id: usize, series: &str, values: [f64; 2]) {
 
 fn silence(evidence: &mut Evidence, id: usize) {
     let probe = &mut evidence.probes[id - 1];
-    (probe.scrapes, probe.report) = (Vec::new(), None);
+    (probe.scrapes, probe.report, probe.reads) = (Vec::new(), None, Vec::new());
+    evidence.hashes.retain(|hash| hash.member != id.to_string());
+}
+
+fn fail_reads(evidence: &mut Evidence, id: usize) {
+    let failed = Read {
+        error: "no response in time".to_owned(),
+        ..Read::default()
+    };
+    evidence.probes[id - 1].reads = vec![failed; 2];
 }
 
 fn kill(evidence: &mut Evidence, id: usize) {
     silence(evidence, id);
+    evidence.probes[id - 1]
+        .errors
+        .entry("Status".to_owned())
+        .or_insert("connection refused".to_owned());
     set(
         evidence,
         1,
@@ -116,16 +148,25 @@ fn the_margin_shrinks_with_each_dead_member() {
     kill(&mut evidence, 3);
     assert_eq!(verdict(&evidence), (Severity::Warning, Some(0)));
     kill(&mut evidence, 2);
+    fail_reads(&mut evidence, 1);
     assert_eq!(verdict(&evidence), (Severity::Critical, None));
     assert_eq!(found(&evidence), ["quorum-lost ", "member-down m2", "member-down m3"]);
 }
 
 #[test]
-fn a_member_that_only_we_cannot_reach_is_unchecked_and_not_down() {
+fn a_member_that_only_we_cannot_reach_is_unknown_and_not_down() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
     let diagnosis = diagnose(&evidence);
-    assert_eq!((diagnosis.severity, diagnosis.failures_tolerated), (Severity::Healthy, Some(1)));
+    assert_eq!(
+        (found(&evidence), diagnosis.failures_tolerated),
+        (vec!["member-unknown m3".to_owned()], Some(0))
+    );
+    assert_eq!(
+        diagnosis.summary,
+        "Clients are served. The cluster may not survive a further failure (2 of 3 voters known to work). The health of \
+         m3 is unknown."
+    );
     assert!(
         diagnosis.unchecked[0].starts_with("m3: everything but"),
         "{:?}",
@@ -135,18 +176,20 @@ fn a_member_that_only_we_cannot_reach_is_unchecked_and_not_down() {
 
 #[test]
 fn a_wiped_member_that_leads_a_cluster_of_its_own_is_no_voter() {
-    let mut evidence = healthy();
-    kill(&mut evidence, 3);
-    let stray = ReportResponse {
-        id: "3".to_owned(),
-        leader: "3".to_owned(),
-        cluster_id: "c2".to_owned(),
-        ..Default::default()
-    };
-    evidence.probes[2].report = Some(stray);
-    assert_eq!(found(&evidence), ["member-in-other-cluster m3"]);
-    let diagnosis = diagnose(&evidence);
-    assert_eq!((diagnosis.failures_tolerated, diagnosis.members[0].role), (Some(0), "leader"));
+    for id in ["3", "4"] {
+        let mut evidence = healthy();
+        kill(&mut evidence, 3);
+        let stray = ReportResponse {
+            id: id.to_owned(),
+            leader: id.to_owned(),
+            cluster_id: "c2".to_owned(),
+            ..Default::default()
+        };
+        evidence.probes[2].report = Some(stray);
+        assert_eq!(found(&evidence), ["member-in-other-cluster m3"]);
+        let diagnosis = diagnose(&evidence);
+        assert_eq!((diagnosis.failures_tolerated, diagnosis.members[0].role), (Some(0), "leader"));
+    }
 }
 
 #[test]
@@ -385,7 +428,8 @@ fn the_summary_names_the_zones_that_the_quorum_needs() {
         for (id, zone) in (1..).zip(zones) {
             set(&mut evidence, id, &format!("quorate_zone{{zone=\"{zone}\"}}"), [1.0; 2]);
         }
-        let summary = format!("The cluster survives 1 more failure (3 of 3 voters working).{sentence}");
+        let summary =
+            format!("Clients are served. The cluster survives 1 more failure (3 of 3 voters working).{sentence}");
         assert_eq!(diagnose(&evidence).summary, summary);
     }
 }

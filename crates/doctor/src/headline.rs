@@ -1,0 +1,110 @@
+//! The first line of a diagnosis: the impact on clients, the margin, and what is unknown.
+
+use crate::Finding;
+use crate::cluster::{Cluster, Member, State};
+use crate::render::count;
+use crate::rules::{missing_proof, names, zone_summary};
+
+/// The findings with which a member that serves a read still does not count as working.
+const DISABLING: [&str; 4] = ["hung-disk", "member-quarantined", "members-differ", "member-unfit"];
+const FAILING: [&str; 8] = [
+    "member-down",
+    "member-partitioned",
+    "member-quarantined",
+    "hung-disk",
+    "reads-fail",
+    "writes-fail",
+    "requests-fail",
+    "client-certificates-rejected",
+];
+
+pub(crate) struct Headline<'d, 'e> {
+    pub cluster: &'d Cluster<'e>,
+    pub findings: &'d [Finding],
+}
+
+impl<'d, 'e> Headline<'d, 'e> {
+    fn has(&self, id: &str) -> bool {
+        self.findings.iter().any(|finding| finding.id == id)
+    }
+
+    fn is_about(&self, ids: &[&str], member: &Member<'_>) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| ids.contains(&finding.id) && finding.member == member.name)
+    }
+
+    fn members_with(&self, ids: &[&str]) -> String {
+        names(self.cluster.members.iter().filter(|member| self.is_about(ids, member)))
+    }
+
+    fn working(&self) -> impl Iterator<Item = &'d Member<'e>> {
+        let works =
+            |member: &&Member<'_>| member.is_up() && member.serves_reads() && !self.is_about(&DISABLING, member);
+        self.cluster.voters().filter(works)
+    }
+
+    pub fn failures_tolerated(&self) -> Option<usize> {
+        let is_known = !self.cluster.evidence.members.is_empty() && !self.has("writes-stalled");
+        self.working().count().checked_sub(self.cluster.quorum()).filter(|_| is_known)
+    }
+
+    pub fn text(&self) -> String {
+        if self.cluster.members.is_empty() {
+            return "No endpoint responded, so the state of the cluster is unknown.".to_owned();
+        }
+        let total = count(self.cluster.voters().count() as u64, "voter");
+        let voters = format!("{} of {total} working", self.working().count());
+        if self.has("quorum-lost") {
+            return format!("The cluster has no quorum ({voters}), and cannot commit writes.");
+        }
+        let is_unknown = |member: &&Member<'_>| !missing_proof(self.cluster, member).is_empty();
+        let is_open = |member: &Member<'_>| member.read.is_none() && (member.is_up() || member.state == State::Unknown);
+        let margin = match self.failures_tolerated() {
+            _ if self.cluster.evidence.members.is_empty() => " The number of voters is unknown.".to_owned(),
+            _ if self.has("writes-stalled") => String::new(),
+            None | Some(0) if self.cluster.voters().any(is_open) => {
+                let known = self.working().count();
+                format!(" The cluster may not survive a further failure ({known} of {total} known to work).")
+            }
+            None => format!(" Too few members work ({voters})."),
+            Some(0) => format!(" The cluster survives no further failure ({voters})."),
+            Some(spare) => format!(
+                " The cluster survives {} ({voters}).{}",
+                count(spare as u64, "more failure"),
+                zone_summary(self.working(), self.cluster.quorum())
+            ),
+        };
+        match names(self.cluster.members.iter().filter(is_unknown)) {
+            unknown if unknown.is_empty() => format!("{}{margin}", self.impact()),
+            unknown => format!("{}{margin} The health of {unknown} is unknown.", self.impact()),
+        }
+    }
+
+    fn impact(&self) -> String {
+        let (failing, slow) = (self.members_with(&FAILING), self.members_with(&["requests-slow"]));
+        let is_split = ["members-differ", "member-in-other-cluster", "endpoint-mixes-clusters"]
+            .iter()
+            .any(|id| self.has(id));
+        let text = if self.has("corrupt") {
+            "The cluster rejects requests."
+        } else if is_split {
+            "Clients get different data, depending on the member that they reach."
+        } else if self.has("quorum-unreachable") {
+            "Requests fail at the members that respond, but the others may still have a quorum."
+        } else if self.has("writes-stalled") {
+            "Writes fail."
+        } else if self.has("quota-full") {
+            "The cluster rejects writes."
+        } else if !failing.is_empty() {
+            return format!("Requests fail at {failing}.");
+        } else if !slow.is_empty() {
+            return format!("Requests are slow at {slow}.");
+        } else if self.cluster.serves_reads() {
+            "Clients are served."
+        } else {
+            "Whether clients are served is unknown."
+        };
+        text.to_owned()
+    }
+}

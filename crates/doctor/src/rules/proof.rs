@@ -1,0 +1,106 @@
+//! What keeps a cluster without a known problem from being called healthy.
+
+use super::{finding, names};
+use crate::cluster::{Cluster, Member, State};
+use crate::{Finding, Probe, Severity};
+
+/// A part of a member's health that the evidence does not show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gap {
+    Everything,
+    Reads,
+    Hash,
+    Requests,
+}
+
+pub(crate) fn missing_proof(cluster: &Cluster<'_>, member: &Member<'_>) -> Vec<Gap> {
+    match member.state {
+        State::Heard | State::Unknown => vec![Gap::Everything],
+        State::Responding => {
+            // An examination without a window takes one scrape.
+            let is_scraped = |probe: &&Probe| {
+                probe.scrapes.len() > usize::from(probe.errors.contains_key("/metrics") || probe.is_intermediary())
+            };
+            let gaps = [
+                (Gap::Reads, !member.is_learner && member.read.is_none()),
+                (Gap::Hash, member.serves_reads() && !cluster.is_compared(member)),
+                (Gap::Requests, !member.probes.iter().any(is_scraped)),
+            ];
+            gaps.into_iter().filter_map(|(gap, is_missing)| is_missing.then_some(gap)).collect()
+        }
+        State::Partitioned | State::Stray | State::Down | State::NeverStarted => Vec::new(),
+    }
+}
+
+pub(super) fn kind(probe: &Probe) -> &'static str {
+    if probe.is_proxy { "a gRPC proxy" } else { "a load balancer" }
+}
+
+/// One finding for all members with this gap.
+fn about(
+    cluster: &Cluster<'_>,
+    gap: Gap,
+    id: &'static str,
+    describe: impl Fn(&[&Member<'_>]) -> String,
+    advice: &str,
+) -> Option<Finding> {
+    let members: Vec<_> = cluster
+        .members
+        .iter()
+        .filter(|member| missing_proof(cluster, member).contains(&gap))
+        .collect();
+    let member = Some(*members.first()?).filter(|_| members.len() == 1);
+    Some(finding(id, Severity::Warning, member, &describe(&members), advice))
+}
+
+pub(super) fn unreached(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |members: &[&Member<'_>]| {
+        let mut text = format!("The doctor cannot reach {}", names(members.iter().copied()));
+        let errors: Vec<&str> = members.iter().flat_map(|member| &member.errors).map(String::as_str).collect();
+        text += &if errors.is_empty() {
+            ".".to_owned()
+        } else {
+            format!(" ({}).", errors.join("; "))
+        };
+        let heard = names(members.iter().copied().filter(|member| member.state == State::Heard));
+        if !heard.is_empty() {
+            text += &format!(" Other members are in contact with {heard}, but clients may not be.");
+        }
+        for probe in cluster.evidence.probes.iter().filter(|probe| probe.is_intermediary()) {
+            text += &format!(" {} is {}.", probe.endpoint, kind(probe));
+        }
+        text
+    };
+    let advice = "Run the doctor on a member's host, or add a client or metrics URL of each member to --endpoints. If a \
+                  member responds on no host, check its log, its firewall and its file descriptors.";
+    Vec::from_iter(about(cluster, Gap::Everything, "member-unknown", describe, advice))
+}
+
+pub(super) fn unverified(cluster: &Cluster<'_>) -> Vec<Finding> {
+    const ROOT: &str = "Run the doctor with client URLs and, if authentication is on, the role root.";
+    let reason = match &*cluster.evidence.hash_error {
+        "" => String::new(),
+        error => format!(" ({error})"),
+    };
+    let no_hash = format!("{ROOT} At a quiet time, `etcdctl endpoint hashkv --cluster -w table` also compares them.");
+    let gaps = [
+        (Gap::Reads, "No linearizable read was tested at", "", ROOT),
+        (Gap::Hash, "No hash was compared for", &*reason, &*no_hash),
+        (
+            Gap::Requests,
+            "No metrics show whether clients' requests succeed at",
+            "",
+            "Add each member's --listen-metrics-urls or --listen-client-http-urls to --endpoints.",
+        ),
+    ];
+    let describe = |(gap, before, after, advice): (Gap, &str, &str, &str)| {
+        let text = |members: &[&Member<'_>]| format!("{before} {}{after}.", names(members.iter().copied()));
+        about(cluster, gap, "not-verified", text, advice)
+    };
+    let is_unlisted = cluster.evidence.members.is_empty() && !cluster.members.is_empty();
+    let unlisted = finding("not-verified", Severity::Warning, None, "No member returned the member list.", ROOT);
+    gaps.into_iter()
+        .filter_map(describe)
+        .chain(is_unlisted.then_some(unlisted))
+        .collect()
+}

@@ -1,0 +1,143 @@
+//! What clients experience, whatever the cause.
+
+use std::collections::BTreeMap;
+
+use super::{finding, names, warning};
+use crate::cluster::{Cluster, Member, State};
+use crate::metrics::{COMMITTED, REVISION, label};
+use crate::render::time;
+use crate::{Finding, Probe, Severity};
+
+const FIX_CAUSES: &str = "Fix the findings above. If there are none,";
+/// Fewer failures, or a smaller share, can be one client that stops.
+const MIN_FAILURES: f64 = 3.0;
+const FAILING_SHARE: f64 = 0.02;
+const SLOW_SECONDS: f64 = 0.8;
+const SLOW_SHARE: f64 = 0.1;
+
+/// What a gRPC code suggests. The other codes are ordinary answers, such as an expired lease.
+fn meaning(code: &str) -> Option<&'static str> {
+    Some(match code {
+        "Unavailable" | "DeadlineExceeded" | "Canceled" => "timed out or was refused",
+        "InvalidArgument" => "over --max-request-bytes or --max-txn-ops, malformed, or with wrong credentials",
+        "ResourceExhausted" => "over a quota, a size limit or the write queue",
+        "Unauthenticated" | "PermissionDenied" => "not authorized",
+        "Unknown" | "Internal" | "DataLoss" => "an error of the member",
+        _ => return None,
+    })
+}
+
+/// Heartbeats and reads are small, so they can succeed while no write does.
+pub(super) fn writes(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let stands_still = |member: &Member<'_>, name| member.change(name) == Some(0.0);
+    let is_stuck = |member: &&Member<'_>| {
+        let waits =
+            member.always("etcd_server_proposals_pending", |count| count > 0.0) && stands_still(member, COMMITTED);
+        let fails = member.change("etcd_server_proposals_failed_total") >= Some(2.0) && stands_still(member, REVISION);
+        member.state == State::Responding && (waits || fails)
+    };
+    let stuck: Vec<&Member<'_>> = cluster.responding().filter(is_stuck).collect();
+    let has_progress = cluster.responding().any(|member| member.change(REVISION) > Some(0.0));
+    let is_leader_stuck = cluster
+        .leader()
+        .is_none_or(|leader| stuck.iter().any(|member| member.id == leader.id));
+    let advice = format!(
+        "{FIX_CAUSES} check that large packets pass between the members in both directions: ping -M do -s 1472 HOST."
+    );
+    if stuck.is_empty() || !super::membership::quorum(cluster).is_empty() {
+        Vec::new()
+    } else if !has_progress && (is_leader_stuck || stuck.len() >= cluster.quorum()) {
+        let evidence = format!("Writes waited or failed at {}, and none was applied anywhere.", names(stuck));
+        vec![finding("writes-stalled", Severity::Critical, None, &evidence, &advice)]
+    } else {
+        let evidence = "Writes waited or failed there, and it applied none.";
+        stuck
+            .iter()
+            .map(|member| warning("writes-fail", member, evidence, &advice))
+            .collect()
+    }
+}
+
+pub(super) fn reads(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let severity = if cluster.serves_reads() {
+        Severity::Warning
+    } else {
+        Severity::Critical
+    };
+    let describe = |member: &Member<'_>| {
+        let error = member.read_error().filter(|_| member.state == State::Responding)?;
+        let advice = format!("{FIX_CAUSES} read its log, and check its links to the other members.");
+        Some(finding(
+            "reads-fail",
+            severity,
+            Some(member),
+            &format!("A linearizable read failed: {error}."),
+            &advice,
+        ))
+    };
+    let has_quorum = super::membership::quorum(cluster).is_empty();
+    cluster.responding().filter(|_| has_quorum).filter_map(describe).collect()
+}
+
+pub(super) fn errors(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let (first, last) = member.window()?;
+        // Of the doctor's two reads, a refused one is not recorded.
+        let served = |probe: &Probe| probe.reads.iter().filter(|read| read.revision > 0).count();
+        let own_failures: usize = member.probes.iter().map(|probe| 2_usize.saturating_sub(served(probe))).sum();
+        let (mut total, mut failed) = (0.0, BTreeMap::<(&str, &str), f64>::new());
+        for (labels, count) in last.each("grpc_server_handled_total") {
+            let (method, code) = (label(labels, "grpc_method")?, label(labels, "grpc_code")?);
+            let is_data = matches!(label(labels, "grpc_service")?, "etcdserverpb.KV" | "etcdserverpb.Lease");
+            if label(labels, "grpc_type") != Some("unary") || !is_data && method != "Authenticate" {
+                continue;
+            }
+            let mut count = count - first.series.get(&format!("grpc_server_handled_total{labels}")).unwrap_or(&0.0);
+            total += count;
+            if method == "Range" {
+                count -= own_failures as f64;
+            }
+            if count > 0.0 && meaning(code).is_some() {
+                *failed.entry((code, method)).or_default() += count;
+            }
+        }
+        let count: f64 = failed.values().sum();
+        let ((code, method), _) = failed.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+        let evidence = format!(
+            "{count} of {total} requests failed just now, mostly {method} with {code}: {}.",
+            meaning(code)?
+        );
+        let advice = format!("{FIX_CAUSES} read the errors in the clients' logs and the member's.");
+        (count >= MIN_FAILURES.max(FAILING_SHARE * total)).then(|| warning("requests-fail", member, &evidence, &advice))
+    };
+    cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn slowness(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let of_clients = |member: &Member<'_>| {
+        let (first, last) = member.window()?;
+        let times = last.histogram("etcd_server_request_duration_seconds", Some(first));
+        let slow = times.above(SLOW_SECONDS);
+        let evidence = format!("{slow} of {} requests took over {} just now.", times.count(), time(SLOW_SECONDS));
+        (slow >= MIN_FAILURES.max(SLOW_SHARE * times.count())).then_some(evidence)
+    };
+    let own = |member: &Member<'_>| {
+        let reads = member
+            .probes
+            .iter()
+            .flat_map(|probe| &probe.reads)
+            .filter(|_| member.serves_reads());
+        let fastest = reads.filter(|read| read.error.is_empty()).map(|read| read.took_us).min()? as f64 / 1e6;
+        (fastest > SLOW_SECONDS).then(|| format!("The fastest linearizable read took {}.", time(fastest)))
+    };
+    let advice = format!("{FIX_CAUSES} look for heavy clients with `etcdctl top`, and at the host's load.");
+    let describe = |member: &Member<'_>| {
+        Some(warning(
+            "requests-slow",
+            member,
+            &of_clients(member).or_else(|| own(member))?,
+            &advice,
+        ))
+    };
+    cluster.responding().filter_map(describe).collect()
+}

@@ -1,0 +1,152 @@
+//! What a verdict needs, and what clients experience.
+
+use super::*;
+use crate::metrics::{COMMITTED, COMPACT_REVISION, IN_USE_BYTES, LAST_COMPACTION, REVISION};
+
+#[test]
+fn no_part_of_the_proof_may_be_missing() {
+    let removals: [fn(&mut Evidence); 5] = [
+        |evidence| evidence.probes[1].reads.clear(),
+        |evidence| evidence.probes[1].scrapes.clear(),
+        |evidence| drop(evidence.hashes.remove(1)),
+        |evidence| evidence.hashes[1].compact_revision = 5,
+        |evidence| {
+            evidence.probes[1].scrapes.pop();
+            evidence.probes[1].errors.insert("/metrics".to_owned(), "HTTP 500".to_owned());
+        },
+    ];
+    for remove in removals {
+        let mut evidence = healthy();
+        remove(&mut evidence);
+        assert_eq!(found(&evidence), ["not-verified m2"]);
+        assert!(diagnose(&evidence).summary.ends_with("The health of m2 is unknown."));
+    }
+    let mut evidence = healthy();
+    evidence.members.clear();
+    assert_eq!(
+        (found(&evidence), diagnose(&evidence).failures_tolerated),
+        (vec!["not-verified ".to_owned()], None)
+    );
+}
+
+#[test]
+fn members_differ_by_hash_or_by_a_revision_that_goes_back() {
+    let mut evidence = healthy();
+    for (probe, id) in evidence.probes.iter_mut().zip(1..) {
+        probe.reads = vec![read(id, 70 + id as i64), read(id, 80 - id as i64)];
+    }
+    assert_eq!(found(&evidence), [""; 0]);
+    evidence.hashes[0].hash = 1;
+    assert_eq!(found(&evidence), ["members-differ m1"]);
+    evidence.hashes[1].hash = 2;
+    assert_eq!(found(&evidence), ["members-differ "]);
+    evidence.probes[2].reads = vec![read(3, 3), read(3, 9)];
+    assert_eq!(found(&evidence), ["members-differ m3"]);
+    assert!(diagnose(&evidence).summary.starts_with("Clients get different data"));
+}
+
+#[test]
+fn a_large_etcd_member_is_asked_only_for_a_stored_hash() {
+    let plan = |evidence: &Evidence| plan_hashes(evidence).map(|plan| plan.map(|it| (it.revision, it.scanned_bytes)));
+    let mut evidence = healthy();
+    (1..=3).for_each(|id| set(&mut evidence, id, IN_USE_BYTES, [1e9; 2]));
+    assert_eq!(plan(&evidence), Ok(Some((0, 1_000_000_000))));
+    evidence.probes[0].reads[1].revision = 71;
+    assert_eq!(plan(&evidence), Ok(Some((70, 1_000_000_000))));
+    evidence.probes[2].report = None;
+    assert!(plan(&evidence).is_err());
+    for id in 1..=3 {
+        set(&mut evidence, id, COMPACT_REVISION, [40.0; 2]);
+        set(&mut evidence, id, LAST_COMPACTION, [NOW_SECONDS as f64 - 60.0; 2]);
+        set(
+            &mut evidence,
+            id,
+            "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count",
+            [2.0; 2],
+        );
+    }
+    assert_eq!(plan(&evidence), Ok(Some((40, 0))));
+    set(
+        &mut evidence,
+        3,
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count",
+        [5.0, 9.0],
+    );
+    assert!(plan(&evidence).is_err());
+}
+
+#[test]
+fn silence_does_not_prove_a_lost_quorum() {
+    let mut evidence = healthy();
+    (1..=2).for_each(|id| silence(&mut evidence, id));
+    fail_reads(&mut evidence, 3);
+    set(&mut evidence, 3, "etcd_server_has_leader", [0.0; 2]);
+    set(&mut evidence, 3, "etcd_network_peer_received_bytes_total{From=\"1\"}", [0.0; 2]);
+    assert_eq!(found(&evidence), ["quorum-unreachable ", "member-unknown "]);
+    let text = diagnose(&evidence).to_string();
+    assert!(text.contains("may still have a quorum") && !text.contains("etcdutl"), "{text}");
+}
+
+#[test]
+fn behind_a_load_balancer_no_two_members_are_mixed() {
+    let mut evidence = healthy();
+    let mut front = probe(1);
+    (front.advertised_by, front.scrapes[1]) = (None, probe(2).scrapes.remove(1));
+    front.attribute();
+    (1..=3).for_each(|id| silence(&mut evidence, id));
+    evidence.probes.push(front);
+    assert_eq!(found(&evidence), ["member-unknown ", "not-verified m1"]);
+    assert!(diagnose(&evidence).findings[0].evidence.ends_with("is a load balancer."));
+    evidence.probes[3].responders = [("1", "c1"), ("9", "c2")].map(|(id, of)| (id.to_owned(), of.to_owned())).into();
+    assert_eq!(found(&evidence)[0], "endpoint-mixes-clusters ");
+}
+
+#[test]
+fn writes_that_wait_are_an_outage_only_if_none_is_applied() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, "etcd_server_proposals_pending", [1.0; 2]);
+    assert_eq!(found(&evidence), [""; 0]);
+    set(&mut evidence, 2, COMMITTED, [150.0; 2]);
+    set(&mut evidence, 1, REVISION, [20.0, 70.0]);
+    assert_eq!(found(&evidence), ["writes-fail m2"]);
+    set(&mut evidence, 1, REVISION, [70.0; 2]);
+    set(&mut evidence, 1, "etcd_server_proposals_failed_total", [3.0, 5.0]);
+    assert_eq!(found(&evidence), ["writes-stalled "]);
+    let diagnosis = diagnose(&evidence);
+    assert_eq!((&*diagnosis.summary, diagnosis.failures_tolerated), ("Writes fail.", None));
+}
+
+#[test]
+fn failures_are_reported_without_a_known_cause() {
+    let mut evidence = healthy();
+    let calls = |method: &str, code: &str| {
+        let labels =
+            format!(r#"grpc_code="{code}",grpc_method="{method}",grpc_service="etcdserverpb.KV",grpc_type="unary""#);
+        format!("grpc_server_handled_total{{{labels}}}")
+    };
+    set(&mut evidence, 1, &calls("Range", "OutOfRange"), [0.0, 90.0]);
+    set(&mut evidence, 1, &calls("Range", "PermissionDenied"), [0.0, 2.0]);
+    set(&mut evidence, 2, &calls("Put", "InvalidArgument"), [50.0, 54.0]);
+    fail_reads(&mut evidence, 3);
+    assert_eq!(found(&evidence), ["reads-fail m3", "requests-fail m2"]);
+    let diagnosis = diagnose(&evidence);
+    assert!(
+        diagnosis
+            .summary
+            .starts_with("Requests fail at m2, m3. The cluster survives no further")
+    );
+    assert!(diagnosis.findings[1].evidence.contains("--max-request-bytes"));
+}
+
+#[test]
+fn a_learner_that_keeps_up_is_the_third_voter() {
+    let mut evidence = healthy();
+    evidence.members[2].is_learner = true;
+    assert_eq!(found(&evidence), ["learner-not-promoted m3", "even-member-count "]);
+    assert!(
+        diagnose(&evidence)
+            .findings
+            .iter()
+            .all(|found| found.advice.contains("`etcdctl member promote 3`"))
+    );
+}
