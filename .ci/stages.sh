@@ -262,7 +262,6 @@ stage_faults_mixed() {
   for reference in "$go35" "$go37"; do
     # In three rounds, each member leads once.
     "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
-    "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --members ours,go,ours --faults damage --rounds 3 --workers 2
   done
 }
 

@@ -28,14 +28,13 @@ pub fn flags(number: u8) -> Vec<String> {
 }
 
 /// Flips a bit, zeroes a page, truncates or deletes a file, or puts an older database back. Returns a description.
-pub fn inflict(member: &Member, spares_wal: bool, rng: &mut SimRng) -> anyhow::Result<String> {
+pub fn inflict(member: &Member, rng: &mut SimRng) -> anyhow::Result<String> {
     let (dir, database) = (member.data().join("member"), member.data().join("member/snap/db"));
     let segments = fs::read_dir(dir.join("wal"))?.flatten().map(|entry| entry.path());
     let segment = segments
         .filter(|path| path.extension().is_some_and(|it| it == "wal"))
         .max()
-        .filter(|_| !spares_wal)
-        .unwrap_or(database.clone());
+        .unwrap_or_default();
     let checksums = dir.join("checksums");
     let path = rng.pick(&[&database, &database, &database, &database, &database, &segment, &checksums]);
     let used = fs::read(path)?

@@ -175,7 +175,7 @@ impl Fault {
                 vec![first, rng.pick(&rest)]
             }
             Fault::SlowNet => all,
-            Fault::Clock | Fault::SlowDisk | Fault::Damage => {
+            Fault::Clock | Fault::SlowDisk => {
                 let ours: Vec<usize> = all
                     .into_iter()
                     .filter(|member| options.members[*member] == BinaryKind::Ours)
@@ -244,11 +244,9 @@ impl Fault {
                     member.signal(Signal::KILL)?;
                     member.wait_for_exit(Duration::from_secs(30)).await?;
                 }
-                // An etcd leader replaces no member that has lost its WAL.
-                let spares_wal = options.members.contains(&BinaryKind::Go);
                 println!(
                     "{}; killed: {is_killed}, leader: {}",
-                    damage::inflict(member, spares_wal, rng)?,
+                    damage::inflict(member, rng)?,
                     first == leader
                 );
             }
