@@ -39,7 +39,7 @@ pub(crate) struct Member<'e> {
     pub errors: Vec<String>,
     /// Another cluster responds at one of them. That alone proves nothing: the URL may be localhost.
     is_displaced: bool,
-    /// Its host refused a connection at each of them, which a broken network does not do.
+    /// Its host refused a connection at each of them, as a firewall can too.
     is_refused: bool,
     /// The last linearizable read, preferably one that it served. A learner serves none.
     pub read: Option<&'e Read>,

@@ -70,15 +70,6 @@ pub fn file_limit() -> u64 {
         .unwrap_or(u64::MAX)
 }
 
-/// The resident memory that no file backs, in bytes. `None` without `/proc`.
-pub fn anonymous_memory() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kibibytes = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next())?;
-    Some(kibibytes.parse::<u64>().ok()? << 10)
-}
-
 /// Raises the soft limit on file descriptors to the hard limit, as Go's runtime does at startup. Returns the new limit.
 pub fn raise_file_limit() -> u64 {
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);

@@ -62,7 +62,6 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
     metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
     advance_counter(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
-    metrics.memory_anonymous_bytes.set(host::anonymous_memory().unwrap_or(0) as i64);
     for listener in ["client", "peer"] {
         let (count, streak) = net::accept::rejected_certificates(listener);
         advance_counter(&metrics.rejected_certificates_total.with(&[listener]), count);

@@ -172,6 +172,7 @@ pub(super) fn collect(metrics: &Metrics, out: &mut Vec<Metric>) {
     if let Some(process) = &process {
         metrics.os_fd_used.set(process.open_files as i64);
         metrics.os_fd_limit.set(process.max_files as i64);
+        metrics.memory_anonymous_bytes.set(process.anonymous_bytes as i64);
         collect_process_metrics(process, out);
     }
     let process = process.unwrap_or_default();
