@@ -1,5 +1,7 @@
 //! `quorate.v1.Diagnostics` and `/diagnostics` on real members.
 
+use std::io::{Read as _, Write as _};
+
 use api::pb::etcdserverpb as pb;
 use api::pb::quorate::*;
 use http2::{Encoded, Metadata};
@@ -220,4 +222,68 @@ async fn a_member_tells_the_others_why_it_cannot_start() {
     until(has_arrived, String::new).await;
     let public = http(&format!("127.0.0.1:{}", cluster.specs[0].client_port), "GET /diagnostics HTTP/1.1").unwrap();
     assert!(public.contains("see its log") && !public.contains("already in use"), "{public}");
+}
+
+#[tokio::test]
+async fn a_member_without_a_quorum_responds_only_to_the_doctor() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "key", "value").await;
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    let endpoint = format!("127.0.0.1:{}", cluster.specs[0].client_port);
+    let explains = async || {
+        let report = http(&endpoint, "GET /diagnostics?starting=true HTTP/1.1").unwrap_or_default();
+        (report.contains(r#""isStarting":true"#) && report.contains("connection refused"))
+            .then_some(())
+            .ok_or(report)
+    };
+    until(explains, || cluster.log(0)).await;
+
+    let requests: [&[u8]; 2] = [
+        b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+    ];
+    let mut waiting = requests.map(|request| {
+        let mut connection = std::net::TcpStream::connect(&endpoint).unwrap();
+        connection.write_all(request).unwrap();
+        connection
+    });
+    for connection in &mut waiting {
+        connection.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
+        assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+    cluster.restart(1);
+    for connection in &mut waiting {
+        connection.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        assert_eq!(connection.read(&mut [0]).unwrap(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_report_has_the_errors_of_handlers_and_of_the_transport() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("max-request-bytes", "1000")]);
+    cluster.put(0, "key", "value").await;
+    for bytes in [2000, 2 << 20] {
+        let put = api::pb::etcdserverpb::PutRequest {
+            key: "/large".into(),
+            value: vec![0; bytes].into(),
+            ..Default::default()
+        };
+        assert!(cluster.try_call::<()>(0, testkit::cluster::PUT, &put).await.is_err());
+    }
+    let report: ReportResponse = cluster.call(0, REPORT, &ReportRequest {}).await;
+    let failures = report
+        .failures
+        .iter()
+        .map(|it| format!("{} {} {} {}", it.method, it.key, it.address, it.error));
+    let failures = Vec::from_iter(failures).join("\n");
+    assert!(
+        failures.contains("Put /large 127.0.0.1 etcdserver: request is too large")
+            && failures.contains("Put  127.0.0.1 grpc: received message larger than max"),
+        "{failures}"
+    );
+    let public = http(&format!("127.0.0.1:{}", cluster.specs[0].client_port), "GET /diagnostics HTTP/1.1").unwrap();
+    assert!(public.contains("request is too large") && !public.contains("/large"), "{public}");
 }

@@ -88,7 +88,8 @@ impl StartupError {
         }
     }
 
-    fn report(&self) -> Exit {
+    /// Logs the failure as etcd does, and returns the exit status.
+    pub fn report(&self) -> Exit {
         let mut fields: Vec<_> = self.directory.iter().map(|path| log::display("dir", &path.display())).collect();
         fields.push(error_field(&self.reason));
         log::current().log(Level::Fatal, self.heading, &fields);

@@ -20,6 +20,7 @@ mod large_response;
 pub mod response;
 mod routes;
 pub mod serve;
+mod starting;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@ use telemetry::log::{self, error_field};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
+use crate::starting::{self, StartingSite};
 use crate::{ListenerKind, Peer, Site};
 
 pub use crate::deprecated::workers::*;
@@ -37,6 +38,8 @@ pub struct ListenerConfig<S> {
 struct NewConnection<S> {
     incoming: Incoming,
     listener_config: ListenerConfig<S>,
+    /// Set if the connection arrived before the member was ready.
+    is_ready: Option<watch::Receiver<bool>>,
 }
 
 /// The threads that serve connections.
@@ -47,6 +50,7 @@ pub struct Workers<S> {
     shutdown: watch::Receiver<bool>,
     open: Arc<AtomicUsize>,
     runtimes: Arc<[tokio::runtime::Handle]>,
+    is_ready: Option<watch::Receiver<bool>>,
 }
 
 impl<S: http2::Service + Clone> Workers<S> {
@@ -96,7 +100,17 @@ impl<S: http2::Service + Clone> Workers<S> {
             shutdown,
             open,
             runtimes: runtimes.into(),
+            is_ready: None,
         })
+    }
+
+    /// A handle whose listeners respond only to the doctor until `is_ready` is true.
+    #[must_use]
+    pub fn starting(self, is_ready: watch::Receiver<bool>) -> Workers<S> {
+        Workers {
+            is_ready: Some(is_ready),
+            ..self
+        }
     }
 
     /// One runtime per thread.
@@ -108,9 +122,13 @@ impl<S: http2::Service + Clone> Workers<S> {
     pub async fn listen(self, listener: Listener, listener_config: ListenerConfig<S>, limiter: ConnectionLimiter) {
         let dispatch = |incoming| {
             let worker = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
-            let listener_config = listener_config.clone();
+            let connection = NewConnection {
+                incoming,
+                listener_config: listener_config.clone(),
+                is_ready: self.is_ready.clone().filter(|is_ready| !*is_ready.borrow()),
+            };
             // Cannot fail: a worker runs until its queue's sender is dropped.
-            let _ = self.queues[worker].send(NewConnection { incoming, listener_config });
+            let _ = self.queues[worker].send(connection);
         };
         accept::accept(listener, limiter, self.shutdown.clone(), dispatch).await;
     }
@@ -151,11 +169,19 @@ impl Drop for OpenGuard {
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
-    let NewConnection { incoming, listener_config } = connection;
+    let NewConnection {
+        incoming,
+        mut listener_config,
+        is_ready,
+    } = connection;
     let Some(established) = incoming.handshake(&listener_config.admission, &mut shutdown).await else {
         return Ok(());
     };
     let (stream, mut slot) = (established.stream, established.place);
+    if let Some(is_ready) = is_ready.clone() {
+        let site = listener_config.http;
+        listener_config.http = Arc::new(StartingSite { site, is_ready });
+    }
     let peer = Peer {
         address: established.address,
         tls: established.is_tls,
@@ -165,10 +191,18 @@ async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: wa
             .filter(|name| !name.is_empty()),
         hung_up: None,
     };
+    let abandoned = starting::abandoned(is_ready.clone(), shutdown.clone());
+    let serving = async {
+        if let Some(is_ready) = is_ready.filter(|_| stream.is_http2()) {
+            starting::wait(is_ready).await;
+        }
+        serve_protocol(stream, peer, listener_config, shutdown).await
+    };
     tokio::select! {
         biased;
-        result = serve_protocol(stream, peer, listener_config, shutdown) => result,
+        result = serving => result,
         () = slot.evicted() => Ok(()),
+        () = abandoned => Ok(()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The process and its host: systemd notification, resource limits, sizing, and failpoints in test builds.
 
+mod oom;
 mod sizing;
 pub mod threads;
 mod throttling;
@@ -8,6 +9,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+pub use self::oom::oom_kills;
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
 pub use self::throttling::throttled_time;
 

@@ -88,6 +88,9 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
+    /// Called when the transport itself refuses a unary call's message, or closes a connection that pings too often.
+    fn refused(&self, _connection: &Connection, _method: Option<MethodId>, _reason: &str) {}
+
     /// Called for each event of a routed call.
     fn observe(&self, _method: MethodId, _event: CallEvent) {}
 }

@@ -11,6 +11,7 @@
 mod cluster;
 mod deprecated;
 mod events;
+mod failures;
 mod operations;
 mod pipeline;
 mod requests;
@@ -27,6 +28,7 @@ use telemetry::metrics::Metrics;
 
 pub use cluster::Cluster;
 pub use events::{EventKind, Events};
+pub use failures::{Failed, Failures};
 pub use operations::{Exchange, event_key};
 pub use pipeline::Pipeline;
 pub use requests::Requests;
@@ -48,6 +50,7 @@ pub struct Recorder {
     pub requests: Requests,
     pub cluster: Cluster,
     pub events: Events,
+    pub failures: Failures,
     started: Duration,
     timeline: Mutex<Timeline>,
 }
@@ -60,6 +63,7 @@ impl Recorder {
             requests: Requests::default(),
             cluster: Cluster::default(),
             events: Events::default(),
+            failures: Failures::default(),
             started: now,
             timeline: Mutex::new(Timeline::new(now)),
         }
@@ -81,6 +85,7 @@ impl Recorder {
             elections: self.cluster.elections(now),
             links: self.cluster.links(),
             events: self.events.report(now),
+            failures: self.failures.report(now),
             slowest,
             large_reads,
             ..ReportResponse::default()
@@ -92,6 +97,7 @@ impl Recorder {
 pub fn redact(report: &mut ReportResponse) {
     report.intervals.iter_mut().for_each(|interval| interval.prefixes.clear());
     report.events.iter_mut().for_each(events::redact);
+    report.failures.iter_mut().for_each(failures::redact);
     let requests = report.slowest.iter_mut().chain(&mut report.large_reads);
     let watches = report.slow_watches.iter_mut().map(|watch| (&mut watch.key, &mut watch.address));
     for (key, address) in requests.map(|request| (&mut request.key, &mut request.address)).chain(watches) {

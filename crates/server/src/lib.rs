@@ -59,8 +59,7 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
     if let Err(error) = host::arm_failpoints() {
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
-    let prepared = config::load(arguments, environment).and_then(config::startup::prepare);
-    match prepared {
+    match config::load(arguments, environment).and_then(prepare) {
         Ok(prepared) => match run::run(&prepared).inspect_err(log_advice) {
             Ok(()) => 0,
             Err(run::RunError::Refused(refusal)) => refusal.report().0 as u8,
@@ -84,6 +83,13 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
         },
         Err(config::Exit(status)) => status as u8,
     }
+}
+
+fn prepare(config: config::Config) -> Result<config::startup::Prepared, config::Exit> {
+    config::startup::try_prepare(config.clone()).map_err(|error| {
+        service::run::announce_refusal(&config, error.message());
+        error.report()
+    })
 }
 
 /// Advice gets its own line, because the last one must stay as in etcd.

@@ -145,6 +145,10 @@ pub struct ReportResponse {
     pub slow_watches: ::prost::alloc::vec::Vec<SlowWatch>,
     #[prost(message, repeated, tag = "18")]
     pub events: ::prost::alloc::vec::Vec<Event>,
+    #[prost(bool, tag = "19")]
+    pub is_starting: bool,
+    #[prost(message, repeated, tag = "20")]
+    pub failures: ::prost::alloc::vec::Vec<Failure>,
 }
 impl ::prost::Name for ReportResponse {
     const NAME: &'static str = "ReportResponse";
@@ -154,6 +158,37 @@ impl ::prost::Name for ReportResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.v1.ReportResponse".into()
+    }
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Failure {
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub request_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub count: u64,
+    #[prost(uint64, tag = "7")]
+    pub age_ms: u64,
+    #[prost(uint64, tag = "8")]
+    pub first_age_ms: u64,
+}
+impl ::prost::Name for Failure {
+    const NAME: &'static str = "Failure";
+    const PACKAGE: &'static str = "quorate.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.v1.Failure".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.v1.Failure".into()
     }
 }
 #[derive(serde::Serialize, serde::Deserialize)]

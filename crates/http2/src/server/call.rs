@@ -242,7 +242,10 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             Kind::Collect { assembler, .. } => match assembler.next(&mut rest, limit) {
                 Ok(Some(message)) => self.start_unary(slot, message),
                 Ok(None) => {}
-                Err(status) => self.respond_unary(slot, Err(status)),
+                Err(status) => {
+                    self.service.refused(&self.connection, stream.call.method, &status.message);
+                    self.respond_unary(slot, Err(status));
+                }
             },
             Kind::Stream { shared, assembler, .. } => {
                 while let Some(messages) = assembler {

@@ -160,6 +160,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             self.pings.strikes += 1;
         }
         if self.pings.strikes > MAX_PING_STRIKES {
+            self.service.refused(&self.connection, None, "too_many_pings");
             return Err(H2Error::Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
         }
         Ok(())

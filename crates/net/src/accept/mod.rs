@@ -24,8 +24,8 @@ use crate::tls::{self, ClientIdentity, ServerTls};
 pub use limiter::{ConnectionLimiter, ConnectionSlot};
 use listener::Accepted;
 pub use listener::Listener;
-pub use rejections::rejected_certificates;
 use rejections::{Cause, Rejection};
+pub use rejections::{observe_rejections, rejected_certificates};
 pub use stream::Stream;
 
 /// etcd's `tlsHandshakeTimeout`. Also limits protocol detection, counted from the first byte.

@@ -23,6 +23,15 @@ const REASONS: [(&str, &[&str]); 4] = [
 
 static BAD_CERTIFICATES: Mutex<BTreeMap<&str, Streak>> = Mutex::new(BTreeMap::new());
 
+type Observer = Box<dyn Fn(&'static str, &str, Option<SocketAddr>) + Send>;
+static OBSERVER: Mutex<Option<Observer>> = Mutex::new(None);
+
+/// Passes the kind of listener, the error and the client's address of this process's rejected handshakes to `observer`,
+/// in place of the previous one.
+pub fn observe_rejections(observer: impl Fn(&'static str, &str, Option<SocketAddr>) + Send + 'static) {
+    *OBSERVER.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(observer));
+}
+
 struct Streak {
     /// Including those of earlier streaks.
     counts: [u64; REASONS.len()],
@@ -84,6 +93,11 @@ impl Rejection {
                 .filter(|streak| now - streak.last < MAX_PAUSE)
                 .map_or(now, |streak| streak.first);
             streaks.insert(endpoint, Streak { counts, first, last: now });
+        }
+        if self.cause != Cause::HungUp
+            && let Some(observer) = &*OBSERVER.lock().unwrap_or_else(PoisonError::into_inner)
+        {
+            observer(endpoint, &self.error, address);
         }
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let mut fields = vec![field("remote-addr", address), field("server-name", &self.server_name)];

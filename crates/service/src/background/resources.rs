@@ -34,6 +34,7 @@ impl Trend {
 
 pub fn start(node: &Arc<Node>, config: &Config) {
     node.metrics().memory_limit_bytes.set(host::memory_limit().unwrap_or(0) as i64);
+    node.metrics().memory_oom_kills.set(host::oom_kills() as i64);
     tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
     tokio::spawn(sample_disk(node.clone(), "wal", config.wal_dir_path()));
     if let Some(url) = compat::url::parse(&config.backup_to).ok().filter(|url| url.scheme == "file") {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::methods::Method;
+use api::methods::{Entry, Method};
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::quorate::{
     MetricsResponse, PrefixQuota, QuotasRequest, QuotasResponse, Request, SpaceRequest, TrafficRequest, TrafficResponse,
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use compat::strconv::{escape, parse_escaped};
 use http2::Encoded;
 use mvcc::usage::row_under;
-use recorder::{By, Client, Exchange, Stage, key_name};
+use recorder::{By, Client, Exchange, Failed, Stage, key_name};
 use telemetry::metrics::{Format, render};
 
 use super::decode;
@@ -124,6 +124,33 @@ pub(super) fn record_refusal(node: &Node, method: Method, request: &[u8], caller
         let client = node.traffic_client(caller);
         exchange.operations(|key, counts| node.recorder().traffic.count(key, &client, counts));
     }
+}
+
+/// Records the error of a call, unless its client has left or will retry it elsewhere.
+pub(super) fn record_failure(node: &Node, entry: &Entry, request: &[u8], address: Option<SocketAddr>, status: &Status) {
+    if status.code == Code::Canceled || status.unprocessed {
+        return;
+    }
+    let exchange = Exchange {
+        method: entry.method,
+        request,
+        response_bytes: 0,
+        compare_failed: false,
+        is_error: true,
+    };
+    let key = if is_recorded(entry.method) { exchange.key() } else { &[] };
+    // Health checks read this key, and take a denial for success.
+    if key == b"health" {
+        return;
+    }
+    let failed = Failed {
+        method: entry.name,
+        error: &status.message,
+        key,
+        address,
+        request_bytes: request.len(),
+    };
+    node.recorder().failures.add(node.now(), &failed);
 }
 
 /// Records a finished KV request.

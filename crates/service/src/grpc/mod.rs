@@ -74,6 +74,7 @@ impl Services {
         if let Err(status) = self.precheck(entry, &caller, Some(&message)) {
             self.node.record_call(entry, &caller, &message, Some(&status), None);
             diagnostics::record_refusal(&self.node, entry.method, &message, &caller);
+            diagnostics::record_failure(&self.node, entry, &message, caller.address(), &status);
             return Reply::Ready(Err(to_transport(status)));
         }
         dispatch(&self.node, entry, caller, message, true)
@@ -97,7 +98,9 @@ impl Services {
             if node.is_redirecting() && !must_finish {
                 redirect::admit_stream(node, &caller, method).await.map_err(to_transport)?;
             }
-            services.precheck(entry, &caller, None).map_err(to_transport)?;
+            let address = caller.address();
+            let record = |status: &Status| diagnostics::record_failure(node, entry, &[], address, status);
+            services.precheck(entry, &caller, None).inspect_err(record).map_err(to_transport)?;
             let mut traced = TracedStream::begin(node, entry, &caller);
             let running = serve_stream(node.clone(), caller, method, requests, responses);
             let result = tokio::select! {
@@ -107,7 +110,7 @@ impl Services {
                 () = node.wait_leaving(), if !must_finish => Err(Status::from(Error::Stopped).unprocessed()),
             };
             traced.end(result.as_ref().err());
-            result.map_err(to_transport)
+            result.inspect_err(record).map_err(to_transport)
         })
     }
 
@@ -168,6 +171,17 @@ impl http2::Service for Services {
 
     fn connect(&self, connection: &http2::Connection) -> Option<BoxFuture<BoxFuture<()>>> {
         self.node.steps_aside().then(|| self.node.hold_connection(connection))
+    }
+
+    fn refused(&self, connection: &http2::Connection, method: Option<MethodId>, error: &str) {
+        let failed = recorder::Failed {
+            method: method.map_or("client-connection", |method| METHODS[method as usize].name),
+            error,
+            key: &[],
+            address: connection.downcast_ref::<::gateway::Peer>().and_then(|peer| peer.address),
+            request_bytes: 0,
+        };
+        self.node.recorder().failures.add(self.node.now(), &failed);
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {

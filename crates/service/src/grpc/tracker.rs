@@ -111,6 +111,9 @@ impl RequestTracker {
             }
         }
         self.record(took, result.as_ref().ok());
+        if let Err(status) = result {
+            super::diagnostics::record_failure(&self.node, self.entry, &self.message, self.address, status);
+        }
         // The caller chooses the duration of a traffic sample, so it is never slow.
         let slow = took > self.node.limits().warning_unary && self.entry.method != Method::Traffic;
         let debug = log::is_on(Level::Debug);

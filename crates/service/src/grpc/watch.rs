@@ -164,8 +164,28 @@ impl<'s> ResponseSender<'s> {
             self.responses.send(encode(&response, &self.header)).await?;
             observe_send(self.node.metrics(), &response, started);
             self.record_traffic(&response);
+            if response.canceled {
+                self.record_cancellation(&response);
+            }
         }
         Ok(())
+    }
+
+    /// A watcher's error ends no call, so no metric counts it.
+    fn record_cancellation(&self, response: &RawWatchResponse) {
+        let error = match response.compact_revision {
+            0 if response.cancel_reason.is_empty() => return,
+            0 => response.cancel_reason.rsplit(" desc = ").next().unwrap_or_default(),
+            _ => Error::Compacted.message(),
+        };
+        let failed = recorder::Failed {
+            method: "Watch",
+            error,
+            key: &[],
+            address: self.caller.address(),
+            request_bytes: 0,
+        };
+        self.node.recorder().failures.add(self.node.now(), &failed);
     }
 
     fn record_traffic(&mut self, response: &RawWatchResponse) {

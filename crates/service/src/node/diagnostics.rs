@@ -9,7 +9,8 @@ use compat::url::Url;
 use config::Config;
 use mvcc::watch::WatchStream;
 use parking_lot::Mutex;
-use recorder::{Client, Counts, EventKind, Gauges, SampleCounter, Stage, key_name};
+use recorder::{Client, Counts, EventKind, Failed, Gauges, SampleCounter, Stage, key_name};
+use tokio::sync::watch;
 
 use super::Node;
 use crate::auth::Caller;
@@ -33,6 +34,7 @@ pub(crate) struct Diagnostics {
     pub certificates: Mutex<Vec<Certificate>>,
     streams: StreamList,
     lagging: StreamList,
+    is_serving: watch::Sender<bool>,
 }
 
 impl Diagnostics {
@@ -62,6 +64,7 @@ impl Diagnostics {
             certificates: Mutex::default(),
             streams: Mutex::default(),
             lagging: Mutex::default(),
+            is_serving: watch::Sender::new(false),
         }
     }
 }
@@ -96,6 +99,31 @@ impl Node {
 
     pub(crate) fn mark_lagging(&self, stream: &Arc<WatchStream>, caller: &Caller) -> Listing<'_> {
         self.list_in(&self.diagnostics.lagging, stream, caller)
+    }
+
+    /// Members that share a process share their rejections, and the last one to start records them.
+    pub(crate) fn record_rejected_handshakes(self: &Arc<Node>) {
+        let node = Arc::downgrade(self);
+        net::accept::observe_rejections(move |listener, error, address| {
+            let Some(node) = node.upgrade() else { return };
+            let failed = Failed {
+                method: if listener == "peer" {
+                    "peer-connection"
+                } else {
+                    "client-connection"
+                },
+                error,
+                key: &[],
+                address,
+                request_bytes: 0,
+            };
+            node.recorder().failures.add(node.now(), &failed);
+        });
+    }
+
+    /// True once clients are served.
+    pub(crate) fn is_serving(&self) -> &watch::Sender<bool> {
+        &self.diagnostics.is_serving
     }
 
     pub(crate) fn record_event(&self, kind: EventKind, detail: &str) {
@@ -180,6 +208,7 @@ impl Node {
             members: self.cluster().members().into_iter().map(member).collect(),
             flags: self.diagnostics.flags.clone(),
             certificates,
+            is_starting: !*self.is_serving().borrow(),
             slow_watches: self.lagging_streams().into_iter().filter_map(slow_watch).collect(),
             backup: self.backup().map(|backup| backup.report()),
             ..self.recorder().report(now, self.gauges())

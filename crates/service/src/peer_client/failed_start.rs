@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use config::InitialCluster;
-use config::startup::Prepared;
+use config::{Config, InitialCluster};
 use futures_util::future::join_all;
 use net::fetch::Call;
 use prost::Message;
@@ -26,8 +25,7 @@ pub struct FailedStart {
 }
 
 /// Sends `reason` to the other members of `--initial-cluster`. It is only a hint for the doctor, so errors are ignored.
-pub async fn announce(prepared: &Prepared, reason: String) {
-    let config = &prepared.config;
+pub async fn announce(config: &Config, peers: Peers, reason: String) {
     let Ok(cluster) = InitialCluster::parse(&config.initial_cluster) else {
         return;
     };
@@ -36,7 +34,7 @@ pub async fn announce(prepared: &Prepared, reason: String) {
         peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
         reason,
     };
-    let (peers, call) = (Peers::of(prepared), Call::post(PATH, PROTOBUF, failure.encode_to_vec()));
+    let call = Call::post(PATH, PROTOBUF, failure.encode_to_vec());
     let others = cluster.members().iter().filter(|(name, _)| **name != config.name);
     let urls: Vec<String> = others.flat_map(|(_, urls)| urls).map(ToString::to_string).collect();
     join_all(urls.iter().map(|url| peers.request(url, &call, TIMEOUT))).await;

@@ -44,7 +44,7 @@ fn refresh(metrics: &Metrics, node: &Node) {
     metrics.debugging_mvcc_watcher_total.set(watch.watchers as i64);
     metrics.debugging_mvcc_slow_watcher_total.set(watch.slow_watchers as i64);
     metrics.debugging_mvcc_pending_events_total.set(watch.pending_events as i64);
-    advance_counter(&metrics.debugging_mvcc_events_total, watch.events_total);
+    metrics.debugging_mvcc_events_total.raise_to(watch.events_total);
     metrics.debugging_mvcc_keys_total.set(node.store().keys() as i64);
     metrics.debugging_mvcc_current_revision.set(node.store().revision());
     metrics.debugging_mvcc_compact_revision.set(node.store().compact_revision());
@@ -62,11 +62,11 @@ fn refresh(metrics: &Metrics, node: &Node) {
     let progress = node.progress();
     metrics.write_queue_bytes.set(progress.queued_write_bytes() as i64);
     metrics.write_window_bytes.set(progress.write_window_bytes() as i64);
-    advance_counter(&metrics.log_dropped_lines_total, telemetry::log::dropped_lines());
+    metrics.log_dropped_lines_total.raise_to(telemetry::log::dropped_lines());
     for listener in ["client", "peer"] {
         let (counts, streak) = net::accept::rejected_certificates(listener);
         for (reason, count) in counts {
-            advance_counter(&metrics.rejected_certificates_total.with(&[listener, reason]), count);
+            metrics.rejected_certificates_total.with(&[listener, reason]).raise_to(count);
         }
         metrics
             .rejected_certificates_streak_seconds
@@ -75,30 +75,25 @@ fn refresh(metrics: &Metrics, node: &Node) {
     }
     super::quotas::refresh(metrics, &node.prefix_quotas().table());
     if let Some(counts) = node.audit().map(|audit| audit.counts()) {
-        advance_counter(&metrics.audit_written_records_total, counts.written);
-        advance_counter(&metrics.audit_dropped_records_total, counts.dropped);
+        metrics.audit_written_records_total.raise_to(counts.written);
+        metrics.audit_dropped_records_total.raise_to(counts.dropped);
         metrics.audit_queued_records.set(counts.queued as i64);
     }
     let leader = progress.leader();
     metrics.server_has_leader.set(i64::from(leader != 0));
     metrics.server_is_leader.set(i64::from(leader == node.member_id().0));
     metrics.server_is_learner.set(i64::from(node.cluster().is_local_learner()));
-    advance_counter(&metrics.server_leader_changes_seen_total, progress.leader_changes());
-    advance_counter(&metrics.write_retries_total, progress.write_retries());
+    metrics.server_leader_changes_seen_total.raise_to(progress.leader_changes());
+    metrics.write_retries_total.raise_to(progress.write_retries());
     metrics.server_proposals_committed_total.set(progress.committed().0 as i64);
     metrics.server_proposals_applied_total.set(progress.applied().0 as i64);
     metrics.server_proposals_pending.set(node.pending_proposals() as i64);
-    advance_counter(&metrics.debugging_server_lease_expired_total, node.lessor().expired_total());
+    metrics.debugging_server_lease_expired_total.raise_to(node.lessor().expired_total());
     if let Some(version) = node.cluster().version() {
         metrics.cluster_version.each(|_, former| former.set(0));
         let label = format!("{}.{}", version.major, version.minor);
         metrics.cluster_version.with(&[&label]).set(1);
     }
-}
-
-/// Advances a counter to a total that is kept elsewhere.
-fn advance_counter(counter: &telemetry::metrics::Counter, count: u64) {
-    counter.add(count.saturating_sub(counter.get()));
 }
 
 /// Sets 1 for active alarms, and 0 for disarmed ones.

@@ -9,6 +9,7 @@ use gateway::{Access, Http, Options};
 use net::accept::{Admission, ConnectionLimiter};
 use net::tls::ServerTls;
 use telemetry::log::{self, field};
+use tokio::sync::watch;
 
 use super::RunError;
 use super::open::Listeners;
@@ -27,6 +28,9 @@ pub struct ClientListeners {
     without_grpc: Arc<http2::Config>,
     client_urls: Vec<Url>,
     http_client_urls: Vec<Url>,
+    /// One for each gRPC listener.
+    grpc_urls: Vec<Url>,
+    is_serving: watch::Sender<bool>,
 }
 
 impl ClientListeners {
@@ -61,6 +65,8 @@ impl ClientListeners {
             without_grpc,
             client_urls: config.listen_client_urls.clone(),
             http_client_urls: config.listen_client_http_urls.clone(),
+            grpc_urls: Vec::new(),
+            is_serving: node.is_serving().clone(),
         })
     }
 
@@ -80,17 +86,14 @@ impl ClientListeners {
         }
     }
 
-    /// Starts the client listeners. Those in `http` (`--listen-client-http-urls`) do not serve gRPC.
-    pub fn serve_clients(&self, grpc: Listeners, http: Listeners) {
+    /// Starts the client listeners, which respond only to the doctor until [`ClientListeners::serve_clients`]. Those in
+    /// `http` (`--listen-client-http-urls`) do not serve gRPC.
+    pub fn accept_clients(&mut self, grpc: Listeners, http: Listeners) {
+        let workers = self.workers.clone().starting(self.is_serving.subscribe());
         for (url, listener) in grpc {
-            let (line, traffic) = if url.is_secure() {
-                ("serving client traffic securely", "grpc+https")
-            } else {
-                ("serving client traffic insecurely; this is strongly discouraged!", "grpc+http")
-            };
-            log::info(line, &[field("traffic", traffic), field("address", url.address())]);
             let listener_config = self.config_for(&self.client_urls, &url);
-            tokio::spawn(self.workers.clone().listen(listener, listener_config, self.limiter.clone()));
+            tokio::spawn(workers.clone().listen(listener, listener_config, self.limiter.clone()));
+            self.grpc_urls.push(url);
         }
         for (url, listener) in http {
             let listener_config = ListenerConfig {
@@ -98,8 +101,20 @@ impl ClientListeners {
                 config: self.without_grpc.clone(),
                 ..self.config_for(&self.http_client_urls, &url)
             };
-            tokio::spawn(self.workers.clone().listen(listener, listener_config, self.limiter.clone()));
+            tokio::spawn(workers.clone().listen(listener, listener_config, self.limiter.clone()));
         }
+    }
+
+    pub fn serve_clients(&self) {
+        for url in &self.grpc_urls {
+            let (line, traffic) = if url.is_secure() {
+                ("serving client traffic securely", "grpc+https")
+            } else {
+                ("serving client traffic insecurely; this is strongly discouraged!", "grpc+http")
+            };
+            log::info(line, &[field("traffic", traffic), field("address", url.address())]);
+        }
+        self.is_serving.send_replace(true);
     }
 
     /// The settings for one address. It accepts both TLS and plaintext if `urls` lists it with both schemes.

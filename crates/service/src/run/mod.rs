@@ -13,12 +13,15 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use config::Config;
 use config::discovery::DiscoveryError;
 use config::startup::{Prepared, Refusal};
 use member::bootstrap::OpenError;
+use net::dial::Dialler;
+use net::tls::{TlsSettings, Trust};
 use telemetry::log;
 
-use crate::peer_client::failed_start;
+use crate::peer_client::{Peers, failed_start};
 use crate::peers::join;
 use listeners::ClientListeners;
 use open::Sockets;
@@ -84,7 +87,7 @@ pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report
         };
         let result = runtime.block_on(run_member(&prepared, &mut stop, &mut restarts, &mut report));
         if let Err(error) = &result {
-            runtime.block_on(failed_start::announce(&prepared, error.to_string()));
+            runtime.block_on(failed_start::announce(&prepared.config, Peers::of(&prepared), error.to_string()));
         }
         // The process may exit on the report, and the listeners' tasks still have to delete their socket files.
         runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
@@ -95,6 +98,17 @@ pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, mut report
         (prepared.member_initialized, prepared.config.force_new_cluster) = (true, false);
     };
     report(Stage::Stopped(result));
+}
+
+/// Tells the other members why the settings were refused. That fails if the peer certificate is the reason.
+pub fn announce_refusal(config: &Config, reason: String) {
+    let trust = if config.peer_auto_tls { Trust::Anybody } else { Trust::Authorities };
+    let dialler = Dialler::new(TlsSettings::peer(config), trust).from_address(config.member_local_address());
+    if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        runtime.block_on(async { failed_start::announce(config, Peers::new(dialler), reason).await });
+        // A DNS lookup may still be running.
+        runtime.shutdown_background();
+    }
 }
 
 async fn run_member(
@@ -122,9 +136,10 @@ async fn run_member(
     let limiter = open::connection_limiter()?;
     let assembled = assemble::assemble(opened)?;
     let member = RunningMember::start(assembled, sockets.peers, &limiter, *restarts).await?;
-    let listeners = ClientListeners::new(&member, limiter)?;
+    let mut listeners = ClientListeners::new(&member, limiter)?;
     // Metrics and health must be available while the member waits for a quorum.
     listeners.serve_metrics(sockets.metrics);
+    listeners.accept_clients(sockets.clients, sockets.http_clients);
     let ready = tokio::select! {
         ready = member.wait_ready() => ready,
         () = &mut stop => return Ok(End::Stopped),
@@ -146,7 +161,7 @@ async fn run_member(
     }
     member.defragment_at_startup().await;
     log::info("ready to serve client requests", &[]);
-    listeners.serve_clients(sockets.clients, sockets.http_clients);
+    listeners.serve_clients();
     report(Stage::Ready);
     let (end, is_removed) = tokio::select! {
         () = stop => (End::Stopped, false),

@@ -79,6 +79,7 @@ impl RunningMember {
         for runtime in [peer_runtime.clone(), Handle::current()] {
             node.metrics().watch_runtime(runtime);
         }
+        node.record_rejected_handshakes();
         let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
         let endpoints = Arc::new(endpoints.with_healing(healing));
         let verify_client_san = !config.peer_skip_client_san_verification;

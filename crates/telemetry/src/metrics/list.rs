@@ -231,6 +231,7 @@ list! {
     log_dropped_lines_total: counter = "quorate_log_dropped_lines_total", "The total number of log lines lost because an output was blocked or failed.";
     memory_anonymous_bytes: gauge = "quorate_memory_anonymous_bytes", "Resident memory that is not a cached file, so that the kernel cannot reclaim it.";
     memory_limit_bytes: gauge = "quorate_memory_limit_bytes", "The cgroup's memory limit as of startup; 0 if there is none.";
+    memory_oom_kills: gauge = "quorate_memory_oom_kills", "How many processes the kernel had killed for lack of memory in the member's cgroup, as of startup.";
     prefix_quota_exceeded_total: counter(&["action", "prefix"]) = "quorate_prefix_quota_exceeded_total", "The total number of writes beyond a prefix quota: rejected, or accepted because the quota only warns.";
     prefix_quota_limit_bytes: gauge(&["prefix"]) = "quorate_prefix_quota_limit_bytes", "A prefix quota's limit on the size of live keys plus values.";
     prefix_quota_limit_keys: gauge(&["prefix"]) = "quorate_prefix_quota_limit_keys", "A prefix quota's limit on the number of keys.";

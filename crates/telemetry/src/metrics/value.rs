@@ -20,7 +20,7 @@ impl Counter {
     }
 
     /// Follows a total that is counted elsewhere.
-    pub(super) fn raise_to(&self, total: u64) {
+    pub fn raise_to(&self, total: u64) {
         self.0.fetch_max(total, Relaxed);
     }
 
