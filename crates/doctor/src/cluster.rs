@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::pb::quorate::{Interval, MemberInfo, ReportResponse, StageTime};
+use api::pb::quorate::{Failure, Interval, MemberInfo, ReportResponse, StageTime};
 use compat::strconv::printable;
 
 use crate::metrics::{DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES, label};
@@ -41,6 +41,8 @@ pub(crate) struct Member<'e> {
     is_displaced: bool,
     /// Its host refused a connection at each of them, as a firewall can too.
     pub is_refused: bool,
+    /// If none of them responded in time: whether one accepts a TCP connection.
+    pub accepts_connections: Option<bool>,
     /// The last linearizable read, preferably one that it served. A learner serves none.
     pub read: Option<&'e Read>,
 }
@@ -113,6 +115,7 @@ impl<'e> Member<'e> {
             probes: if is_stray { Vec::new() } else { probes },
             is_displaced: advertised.clone().any(|probe| !is_own(&probe)),
             is_refused: advertised.clone().next().is_some() && advertised.clone().all(is_refused),
+            accepts_connections: advertised.clone().filter_map(|probe| probe.accepts_connections).max(),
             errors: advertised.filter_map(failure).collect(),
             read: reads
                 .filter(|_| !is_stray && !is_learner)
@@ -261,7 +264,29 @@ impl<'e> Member<'e> {
 
     pub fn dial_error(&self, other: &Member<'_>) -> Option<&'e str> {
         let link = self.report()?.links.iter().find(|link| link.to == other.id)?;
-        Some(&*link.error).filter(|error| !error.is_empty())
+        // rustls adds a link to its manual.
+        link.error.split(": https://docs.rs/").next().filter(|error| !error.is_empty())
+    }
+
+    /// The last handshake that its `client` or `peer` listener has rejected, within the last 10 s.
+    pub fn rejected_handshake(&self, listener: &str) -> Option<&'e Failure> {
+        let failures = self
+            .report()?
+            .failures
+            .iter()
+            .filter(|it| it.method.strip_suffix("-connection") == Some(listener));
+        failures
+            .filter(|failure| failure.age_ms < 10_000)
+            .min_by_key(|failure| failure.age_ms)
+    }
+
+    /// The change per second during the examination.
+    pub fn rate(&self, selector: &str) -> f64 {
+        let ms = self
+            .window()
+            .map_or(0, |(first, last)| last.at_ms.saturating_sub(first.at_ms))
+            .max(1);
+        self.change(selector).unwrap_or(0.0) * 1e3 / ms as f64
     }
 
     /// Whether this member failed to connect to the other one throughout the examination.
@@ -370,6 +395,21 @@ impl<'e> Cluster<'e> {
             .filter(is_listed)
             .filter_map(|probe| probe.reads.last())
             .any(|read| read.error.is_empty())
+    }
+
+    /// A member publishes its client URLs through Raft, so a cluster that has had a quorum lists some.
+    pub fn has_formed(&self) -> bool {
+        self.evidence.members.is_empty() || self.evidence.members.iter().any(|info| !info.client_urls.is_empty())
+    }
+
+    /// Whether an endpoint serves clients for another cluster.
+    pub fn is_split(&self) -> bool {
+        let serves = |probe: &&Probe| probe.report.as_ref().is_none_or(|report| !report.is_starting);
+        self.evidence
+            .probes
+            .iter()
+            .filter(serves)
+            .any(|probe| probe.other_cluster(self.evidence).is_some())
     }
 
     pub fn responding(&self) -> impl Iterator<Item = &Member<'e>> + Clone {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::pb::quorate::{MemberInfo, ReportResponse, SpaceResponse};
+use api::pb::quorate::{MemberInfo, ReportResponse, SpaceResponse, TrafficRow};
 use serde::{Deserialize, Serialize};
 
 use crate::Scrape;
@@ -73,6 +73,13 @@ pub struct Probe {
     pub responders: BTreeMap<String, String>,
     /// It lists proxies in place of members.
     pub is_proxy: bool,
+    /// If it did not respond in time: whether its port accepts a TCP connection.
+    pub accepts_connections: Option<bool>,
+    /// The keys and the client addresses with the most traffic during the examination.
+    pub busiest_keys: Vec<TrafficRow>,
+    pub busiest_clients: Vec<TrafficRow>,
+    /// The duration of those samples.
+    pub sample_ms: u64,
 }
 
 /// A linearizable read.
@@ -145,6 +152,8 @@ impl Probe {
         self.report.take_if(|report| Some(&report.id) != owner.as_ref());
         (self.clock_offset_ms, self.certificate_expiry_seconds) = (None, None);
         self.flags.clear();
+        self.busiest_keys.clear();
+        self.busiest_clients.clear();
         self.response_times_us.clear();
     }
 }

@@ -1,15 +1,18 @@
 //! The first line of a diagnosis: the impact on clients, the margin, and what is unknown.
 
 use crate::Finding;
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, State};
 use crate::render::count;
 use crate::rules::{missing_proof, names, zone_summary};
 
 /// The findings with which a member that serves a read still does not count as working.
 const DISABLING: [&str; 4] = ["hung-disk", "member-quarantined", "members-differ", "member-unfit"];
-const FAILING: [&str; 8] = [
+const FAILING: [&str; 11] = [
     "member-down",
+    "member-in-other-cluster",
     "member-partitioned",
+    "member-unresponsive",
+    "client-handshakes-fail",
     "member-quarantined",
     "hung-disk",
     "reads-fail",
@@ -97,9 +100,9 @@ impl<'d, 'e> Headline<'d, 'e> {
 
     fn impact(&self) -> String {
         let (failing, slow) = (self.members_with(&FAILING), self.members_with(&["requests-slow"]));
-        let is_split = ["members-differ", "member-in-other-cluster", "endpoint-mixes-clusters"]
-            .iter()
-            .any(|id| self.has(id));
+        let is_split = self.has("members-differ")
+            || self.has("endpoint-mixes-clusters")
+            || self.has("member-in-other-cluster") && self.cluster.is_split();
         let text = if self.has("corrupt") {
             "The cluster rejects requests."
         } else if is_split {
@@ -118,6 +121,15 @@ impl<'d, 'e> Headline<'d, 'e> {
             return format!("Requests are slow at {slow}.");
         } else if self.has("descriptors-nearly-used") && self.cluster.serves_reads() {
             "Connected clients are served, but new connections may fail."
+        } else if self
+            .cluster
+            .members
+            .iter()
+            .any(|member| member.state == State::Heard && !member.serves_reads())
+            && self.cluster.members.iter().any(Member::serves_reads)
+        {
+            let serving = self.cluster.members.iter().filter(|member| member.serves_reads());
+            return format!("Clients are served at {}.", names(serving));
         } else if self.cluster.serves_reads() {
             "Clients are served."
         } else {

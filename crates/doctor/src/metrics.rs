@@ -119,6 +119,11 @@ impl Histogram {
             .map_or(0.0, |bucket| self.count() - bucket.1)
     }
 
+    /// A value that the largest observation exceeds.
+    pub fn exceeded(&self) -> f64 {
+        self.0.iter().rfind(|bucket| bucket.1 < self.count()).map_or(0.0, |bucket| bucket.0)
+    }
+
     /// Interpolated within a bucket, as in Prometheus.
     pub fn quantile(&self, share: f64) -> f64 {
         let (rank, mut low) = (share * self.count(), (0.0, 0.0));

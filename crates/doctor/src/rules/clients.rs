@@ -22,7 +22,7 @@ const MIN_REVISIONS_AHEAD: f64 = 100.0;
 const MIN_LEAK_PER_SECOND: f64 = 10.0;
 
 /// " at KEY from ADDRESS", unless the report was redacted.
-fn origin(key: &str, address: &str) -> String {
+pub(super) fn origin(key: &str, address: &str) -> String {
     let part = |word, text: &str| {
         if text.is_empty() {
             String::new()

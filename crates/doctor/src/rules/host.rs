@@ -8,11 +8,12 @@ use crate::metrics::COMMITTED;
 use crate::render::time;
 use crate::{Finding, Severity};
 
-const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
+pub(super) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
-const DISK_ADVICE: &str = "Check the volume of its data directory with `iostat -x 1` and `dmesg`.";
+pub(super) const DISK_ADVICE: &str = "Check the volume of its data directory with `iostat -x 1` and `dmesg`.";
 /// A WAL sync, and a database commit, for which no request waits: the stage, its name, and how many seconds are a stall.
-const DISK_STAGES: [(&str, &str, f64); 2] = [("fsync", "A WAL fsync", 1.0), ("commit", "A database commit", 5.0)];
+pub(super) const DISK_STAGES: [(&str, &str, f64); 2] =
+    [("fsync", "A WAL fsync", 1.0), ("commit", "A database commit", 5.0)];
 const SLOW_MEDIAN_SECONDS: f64 = 0.02;
 const SPIKE_SECONDS: f64 = 0.25;
 const MIN_SPIKES: f64 = 4.0;
@@ -81,7 +82,18 @@ pub(super) fn slow_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
             &format!("{DISK_ADVICE} Move the WAL to a faster or dedicated disk.{meanwhile}"),
         ))
     };
-    cluster.responding().filter_map(describe).collect()
+    // etcd holds a lock that all requests need while it commits.
+    let of_database = |member: &Member<'_>| {
+        let (first, last) = member.window().filter(|_| !member.is_quorate())?;
+        let commits = last.histogram("etcd_disk_backend_commit_duration_seconds", Some(first));
+        let evidence = format!("The median database commit took {} just now.", time(commits.quantile(0.5)));
+        (commits.count() >= 2.0 && commits.quantile(0.5) >= SPIKE_SECONDS)
+            .then(|| warning("slow-disk", member, &evidence, DISK_ADVICE))
+    };
+    cluster
+        .responding()
+        .filter_map(|member| describe(member).or_else(|| of_database(member)))
+        .collect()
 }
 
 /// Slow fsyncs among fast ones. They are too rare for the examination alone to show them.
@@ -181,38 +193,6 @@ fn late_responses(member: &Member<'_>) -> Option<String> {
         time(lost)
     );
     (late >= (times.len() / 8).max(3) && lost >= MIN_LOST_SECONDS).then_some(evidence)
-}
-
-pub(super) fn past_stalls(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let describe = |member: &Member<'_>| {
-        let longest = |stage, limit: f64| {
-            let (age, times) = member.stage(stage, u64::MAX).max_by_key(|(_, times)| times.max_us)?;
-            let (took, when) = (
-                times.max_us as f64 / 1e6,
-                if age < 10.0 {
-                    "in the last 20 s".to_owned()
-                } else {
-                    format!("{} ago", time(age))
-                },
-            );
-            (took >= limit).then(|| format!("for {}, {when}", time(took)))
-        };
-        // A paused process also prolongs whatever it was waiting for.
-        if let Some(stall) = longest("scheduling", 1.0) {
-            let advice = "Look for a VM pause, swapping or a frozen container at that time, starting with `journalctl --since=-1h`.";
-            return Some(warning(
-                "process-stall",
-                member,
-                &format!("The process did not run {stall}."),
-                advice,
-            ));
-        }
-        let stalls = DISK_STAGES
-            .iter()
-            .filter_map(|(stage, name, limit)| Some(format!("{name} blocked {}.", longest(stage, *limit)?)));
-        stalls.map(|evidence| warning("disk-stall", member, &evidence, DISK_ADVICE)).next()
-    };
-    cluster.responding().filter_map(describe).collect()
 }
 
 /// Members are compared with each other, so this host's clock only breaks a tie.

@@ -1,8 +1,9 @@
-//! Quorum, absent members and elections.
+//! Quorum, the member list and elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{finding, names, urls_for_shell, warning};
+use super::connections::{Port, fault};
+use super::{absence, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::{count, time};
 use crate::{Finding, Probe, Severity};
@@ -10,35 +11,35 @@ use crate::{Finding, Probe, Severity};
 /// A rolling restart of three members causes up to three.
 const MAX_ELECTIONS: usize = 3;
 const ELECTION_WINDOW_SECONDS: f64 = 900.0;
-/// Twice the longest pause between the kubelet's restarts of a container.
-const FAILED_START_MS: u64 = 600_000;
-const EXIT_NOTICED_MS: u64 = 5000;
+/// Below it, an ordinary delay of a disk or a CPU costs the leader its role.
+const SHORT_ELECTION_TIMEOUT_SECONDS: f64 = 0.5;
 
-/// The advice if no endpoint can be examined, by the most telling of the errors.
-fn how_to_connect(failures: &[String]) -> &'static str {
-    let has = |text: &str| failures.iter().any(|failure| failure.contains(text));
-    if has("certificate has expired") {
-        "A member's certificate or its CA has expired, or this host's clock is wrong. Renew it. With kubeadm, see \
-         `kubeadm certs check-expiration`."
-    } else if has("expired certificate") {
-        "The members reject the certificate in --cert, because it has expired. Renew it."
-    } else if has("tls: ") {
-        "The TLS handshake fails. Check --cacert, --cert and --key, and that the members' certificates name these hosts."
-    } else if failures.iter().all(|failure| failure.contains("refused")) {
-        "Nothing listens there. Either the member listens elsewhere (compare --endpoints with its --listen-client-urls), or \
-         it has exited, and its last log lines say why: see `journalctl -u etcd` or `crictl logs`."
-    } else {
-        "Check --endpoints and the TLS flags. A member that has no free file descriptors, or has not reached a quorum of \
-         its peers since it started, responds only at its --listen-metrics-urls: run \
-         `etcdctl doctor --endpoints=METRICS-URL`."
+/// Why no endpoint can be examined, and what to check.
+fn why_unreachable(cluster: &Cluster<'_>) -> (&'static str, &'static str) {
+    let probes = &cluster.evidence.probes;
+    let errors = probes.iter().filter_map(|probe| probe.errors.get("Status").map(String::as_str));
+    let accepts = |answer| probes.iter().any(|probe| probe.accepts_connections == Some(answer));
+    match fault(errors) {
+        Some(fault) if fault.is_running || !accepts(true) => (fault.meaning, fault.advice(Port::Client)),
+        _ if accepts(true) => (
+            "The port accepts connections, so a process exists. etcd responds there only once it has reached a quorum of its \
+             peers. Otherwise the process is frozen, still opens its data, or has no free file descriptors.",
+            "Run `etcdctl doctor --endpoints=METRICS-URL` with its --listen-metrics-urls, or read its log.",
+        ),
+        _ if accepts(false) => (
+            "No TCP connection is accepted: the hosts are off, or a firewall drops the packets.",
+            "Check --endpoints, and run the doctor on a member's host.",
+        ),
+        _ => ("", "Check --endpoints and the TLS flags."),
     }
 }
 
 pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     if cluster.members.is_empty() {
         let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
-        let advice = how_to_connect(&failures);
-        return vec![finding("unreachable", Severity::Critical, None, &failures.join("; "), advice)];
+        let (meaning, advice) = why_unreachable(cluster);
+        let evidence = format!("{}. {meaning}", failures.join("; "));
+        return vec![finding("unreachable", Severity::Critical, None, evidence.trim_end(), advice)];
     }
     if cluster.serves_reads() {
         return Vec::new();
@@ -52,8 +53,12 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     if !unknown.is_empty() && up + unknown.len() >= needed && (up < needed || !fails) {
         let evidence = format!(
             "The members that respond have no quorum. There is no response from {}: either they are down, or this host is \
-             cut off from them.",
-            names(unknown)
+             cut off from them.{}",
+            names(unknown.iter().copied()),
+            unknown
+                .iter()
+                .find_map(|member| absence::reason(cluster, member))
+                .unwrap_or_default()
         );
         let advice = "Run `etcdctl doctor` on one of their hosts, and check the network between the hosts. Recover nothing \
                       while they may be running: that would create a second cluster.";
@@ -65,11 +70,17 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     let (evidence, advice) = if up < needed {
         (
             format!(
-                "A quorum needs {}, and {up} can take part. Absent: {}. A firewall that rejects this host would look the same.",
+                "A quorum needs {}, and {up} can take part. Absent: {}.{} A firewall that rejects this host would look the same.",
                 count(needed as u64, "voter"),
-                names(absent)
+                names(absent.iter().copied()),
+                absent
+                    .iter()
+                    .find_map(|member| absence::reason(cluster, member))
+                    .unwrap_or_default()
             ),
-            if is_never_started {
+            if !cluster.has_formed() {
+                "The cluster has never formed. Start the other members with the same --initial-cluster."
+            } else if is_never_started {
                 "Start the member that was added. If that is impossible, stop a survivor and run \
                  `etcdutl recover --data-dir=DIR --dry-run` there: removing a member needs a quorum."
             } else {
@@ -88,139 +99,19 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     vec![finding("quorum-lost", Severity::Critical, None, &evidence, advice)]
 }
 
-/// What the kind of the connection errors shows, and what to check.
-fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (&'static str, &'static str) {
-    let errors = || cluster.responding().filter_map(|other| other.dial_error(member));
-    if errors().any(|error| ["tls: ", "alert", "certificate"].iter().any(|word| error.contains(word))) {
-        (
-            "It is running, but TLS handshakes with its peers fail.",
-            "Compare its peer certificate and --peer-trusted-ca-file with the other members'.",
-        )
-    } else if errors().any(|error| error.contains("lookup")) {
-        (
-            "The host name in its peer URL does not resolve.",
-            "Check DNS on the other members' hosts.",
-        )
-    } else if member.is_refused {
-        (
-            "Its host refuses connections, so its process has probably exited.",
-            "Read its last log lines, check its disk space, and start it.",
-        )
-    } else {
-        (
-            "Its host may be off or cut off, or its process frozen or without CPU.",
-            "Check its host. If the process runs, check its CPU, and the firewall for its peer port: after a restart, a member \
-             serves no client until it reaches its peers.",
-        )
+fn provokes_elections(member: &Member<'_>) -> Option<String> {
+    let (name, timeout) = (&member.name, member.election_timeout());
+    if timeout < SHORT_ELECTION_TIMEOUT_SECONDS {
+        return Some(format!(" The --election-timeout of {name} is only {}.", time(timeout)));
     }
-}
-
-/// What the member told the others when it last failed to start.
-fn failed_start(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
-    let events = cluster.responding().filter_map(Member::report).flat_map(|report| &report.events);
-    let own = events.clone().filter_map(|event| {
-        let reason = event.detail.strip_prefix(&member.id)?.strip_prefix(' ');
-        Some((event.age_ms, reason?)).filter(|_| event.kind == "peer-failed")
-    });
-    let (age_ms, reason) = own.min().filter(|(age_ms, ..)| *age_ms < FAILED_START_MS)?;
-    // A link that came up or went down well after that shows a later run.
-    let mut links = events.filter(|event| event.kind.starts_with("peer-") && event.detail == member.id);
-    if links.any(|event| event.age_ms.saturating_add(EXIT_NOTICED_MS) < age_ms) {
-        return None;
-    }
-    Some(format!(
-        " It failed to start {} ago: {}.",
-        time(age_ms as f64 / 1e3),
-        reason.trim_end_matches('.')
-    ))
-}
-
-pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let describe = |member: &Member<'_>| {
-        let id = &member.id;
-        let urls = member.info.map(|info| info.peer_urls.join(",")).unwrap_or_default();
-        let dialled = cluster
-            .responding()
-            .find_map(|other| Some(format!("from {}: {}", other.name, other.dial_error(member)?)));
-        let errors: Vec<String> = member.errors.iter().cloned().chain(dialled).collect();
-        let errors = if errors.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", errors.join("; "))
-        };
-        // A membership change needs a quorum.
-        let replace = |when: &str| match cluster.serves_reads() {
-            true => format!(" {when}, run `etcdctl member replace {id} --peer-urls={}`.", urls_for_shell(&urls)),
-            false => String::new(),
-        };
-        let (name, evidence, advice) = match member.state {
-            State::Responding | State::Heard | State::Unknown => return None,
-            State::Down => {
-                let (meaning, check) = why_absent(cluster, member);
-                let remove = match cluster.serves_reads() {
-                    true => format!(" If its host is gone for good, run `etcdctl member remove {id}`."),
-                    false => String::new(),
-                };
-                let slot = if member.is_learner {
-                    " As a learner, it can keep another member from joining."
-                } else {
-                    ""
-                };
-                (
-                    "member-down",
-                    format!("It does not respond, and no other member hears from it{errors}. {meaning}{slot}"),
-                    format!("{check}{remove}{}", replace("If only its data is lost")),
-                )
-            }
-            State::Stray => (
-                "member-in-other-cluster",
-                format!(
-                    "Another cluster responds at its URL{errors}. Clients there get other data, and it does not vote here."
-                ),
-                format!(
-                    "Check which process serves that URL. If it is this member, stop it, keep its data directory, and \
-                     never recover from it.{}",
-                    replace("If its data of this cluster is lost")
-                ),
-            ),
-            State::NeverStarted => (
-                "member-never-started",
-                format!("It was added with the peer URL {urls}, and has never joined{errors}."),
-                match cluster.serves_reads() {
-                    true => format!(
-                        "Start it with that peer URL. If it was added by mistake, run `etcdctl member remove {id}`."
-                    ),
-                    false => "Start it with that peer URL and --initial-cluster-state=existing.".to_owned(),
-                },
-            ),
-            State::Partitioned => (
-                "member-partitioned",
-                format!("It responds, but has no leader and receives no messages from the other members{errors}."),
-                format!(
-                    "Check the routes, firewalls and peer certificates between its peer URL {urls} and the others in `etcdctl member list`."
-                ),
-            ),
-        };
-        let severity = if member.state == State::Stray {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        };
-        let failure = failed_start(cluster, member).filter(|_| member.state != State::Partitioned);
-        Some(finding(
-            name,
-            severity,
-            Some(member),
-            &(evidence + &failure.unwrap_or_default()),
-            &advice,
-        ))
-    };
-    cluster.members.iter().filter_map(describe).collect()
+    let deposes = format!(" {name} has --pre-vote=false, so it deposes the leader whenever it has lost contact.");
+    (member.flag("pre-vote") == Some("false")).then_some(deposes)
 }
 
 pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
     let advice = "Check the leaders' logs for restarts, and their CPU, disk and network. Keep --election-timeout at least ten \
                   times the round trip. `etcdctl console` shows what happened around each election.";
+    let settings = cluster.responding().find_map(provokes_elections).unwrap_or_default();
     let mut terms = BTreeMap::new();
     for election in cluster.responding().filter_map(Member::report).flat_map(|report| &report.elections) {
         if !election.previous_leader.is_empty() && election.age_ms as f64 / 1e3 < ELECTION_WINDOW_SECONDS {
@@ -238,7 +129,7 @@ pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
         let deposed = |member: &&Member<'_>| {
             2 * terms.values().filter(|election| election.previous_leader == member.id).count() > terms.len()
         };
-        let evidence = format!("{} elections in the last 15 min: {}.", terms.len(), causes.join(", "));
+        let evidence = format!("{} elections in the last 15 min: {}.{settings}", terms.len(), causes.join(", "));
         return vec![finding(
             "frequent-elections",
             Severity::Warning,
@@ -250,7 +141,11 @@ pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
     // etcd only counts them since it started, beginning with the first leader.
     let frequent = cluster.responding().filter(|member| member.report().is_none()).find_map(|member| {
         let (changes, uptime) = (member.last("etcd_server_leader_changes_seen_total")? - 1.0, cluster.uptime(member)?);
-        let evidence = format!("{} saw {changes} leader changes in its uptime of {}.", member.name, time(uptime));
+        let evidence = format!(
+            "{} saw {changes} leader changes in its uptime of {}.{settings}",
+            member.name,
+            time(uptime)
+        );
         (changes / (uptime / ELECTION_WINDOW_SECONDS).max(1.0) > MAX_ELECTIONS as f64).then_some(evidence)
     });
     Vec::from_iter(frequent.map(|evidence| finding("frequent-elections", Severity::Warning, None, &evidence, advice)))

@@ -1,10 +1,14 @@
 //! The rules, in the order of cause and effect. docs/operating/diagnose.md lists their thresholds.
 
+mod absence;
 mod audit;
 mod clients;
+mod connections;
 mod damage;
+mod errors;
 mod fitness;
 mod host;
+mod load;
 mod membership;
 mod network;
 mod order;
@@ -12,6 +16,7 @@ mod proof;
 mod quotas;
 mod resources;
 mod settings;
+mod stalls;
 mod storage;
 mod symptoms;
 
@@ -33,13 +38,15 @@ type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
 const RULES: &[Rule] = &[
     membership::quorum,
     settings::expired_certificates,
-    membership::absent,
+    absence::absent,
     membership::mixed_endpoints,
     damage::quarantined,
     damage::members_differ,
     storage::corrupt,
     settings::rejected_certificates,
+    errors::handshakes,
     resources::descriptors,
+    absence::unresponsive,
     storage::defragmenting,
     host::hung_disk,
     resources::disk_space,
@@ -50,6 +57,7 @@ const RULES: &[Rule] = &[
     network::packet_loss,
     network::slow_links,
     host::slow_disk,
+    stalls::applies,
     storage::no_compaction,
     storage::quota,
     quotas::nearly_full,
@@ -62,13 +70,13 @@ const RULES: &[Rule] = &[
     clients::slow_watchers,
     symptoms::writes,
     symptoms::reads,
-    symptoms::errors,
+    errors::requests,
     proof::unreached,
     storage::backup,
     audit::gaps,
     host::clock,
     resources::unclean_stop,
-    host::past_stalls,
+    stalls::past,
     symptoms::slowness,
     membership::elections,
     damage::repaired,
@@ -87,6 +95,7 @@ const RULES: &[Rule] = &[
 pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(cluster)).collect();
     order::causes_first(cluster, &mut findings);
+    findings.splice(..0, load::cause(cluster, &findings));
     findings.iter_mut().take(1).for_each(symptoms::omit_reference_to_causes);
     findings
 }
@@ -183,7 +192,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         ));
     }
     if member.report().is_none() {
-        gaps.push("disk space, memory and CPU limits, packet loss, past stalls, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate.".to_owned());
+        gaps.push("disk space, memory and CPU limits, packet loss, stalls after its first hour, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate.".to_owned());
     } else if let Some(reason) = error("Report") {
         gaps.push(format!(
             "key names and client addresses ({reason}). These need a client URL and the root role."

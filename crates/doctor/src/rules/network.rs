@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use super::connections::{Fault, Port, fault, is_local};
 use super::{LARGE_PING, finding, names, urls_for_shell, warning};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, State};
 use crate::evidence::{ADVERTISED_PEER_URLS, LISTEN_PEER_URLS};
 use crate::metrics::{APPLIED, COMMITTED};
 use crate::render::time;
@@ -24,7 +25,24 @@ fn set<'u>(urls: impl Iterator<Item = &'u str>) -> BTreeSet<&'u str> {
     urls.map(|url| url.trim().trim_end_matches('/')).collect()
 }
 
+/// The most telling error between a member and the others. The side that rejects a handshake knows the most.
+pub(super) fn peer_fault<'c, 'e: 'c>(
+    others: impl Iterator<Item = &'c Member<'e>>,
+    member: &'c Member<'e>,
+) -> Option<&'static Fault> {
+    let (mut errors, mut rejections) = (Vec::new(), Vec::new());
+    for other in others.filter(|other| other.id != member.id) {
+        errors.extend([other.dial_error(member), member.dial_error(other)].into_iter().flatten());
+        rejections.extend([member, other].into_iter().filter_map(|it| it.rejected_handshake("peer")));
+    }
+    let dialled = fault(errors.iter().copied())?;
+    let rejections = rejections.iter().map(|failure| &*failure.error).filter(|_| dialled.is_running);
+    fault(errors.into_iter().chain(rejections))
+}
+
 pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let is_on_one_host =
+        |member: &&Member<'_>| member.info.is_none_or(|info| info.peer_urls.iter().all(|it| is_local(it)));
     let describe = |member: &Member<'_>| {
         let failing: Vec<&Member<'_>> = cluster
             .responding()
@@ -59,28 +77,48 @@ pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
                 &advice,
             ));
         }
+        let listens = member.flag(LISTEN_PEER_URLS);
+        let is_loopback = |url: &str| is_local(url) && !url.contains("0.0.0.0") && !url.contains("[::]");
+        if let Some(listens) = listens.filter(|urls| urls.split(',').all(is_loopback))
+            && !failing.is_empty()
+            && !registered.iter().any(|url| is_local(url))
+        {
+            let evidence = format!("{failure}, because it listens only at {listens}.");
+            return Some(warning(
+                "wrong-peer-url",
+                member,
+                &evidence,
+                "Correct its --listen-peer-urls, and restart it.",
+            ));
+        }
+        if member.state == State::Partitioned {
+            return None;
+        }
         let is_mutual = member.cannot_reach(failing.first()?);
-        let listens = member
-            .flag(LISTEN_PEER_URLS)
-            .map(|urls| format!(" It listens at {urls}."))
-            .unwrap_or_default();
+        let listens = listens.map(|urls| format!(" It listens at {urls}.")).unwrap_or_default();
         let (id, reverse) = if is_mutual {
             ("link-down", "also fails")
         } else {
             ("one-way-link", "works")
         };
-        let advice = "Check firewalls, DNS and peer certificates for that URL, with `curl -v PEER-URL/version` on the hosts that fail.";
-        Some(warning(
-            id,
-            member,
-            &format!("{failure}, and the opposite direction {reverse}.{listens}"),
-            advice,
-        ))
+        let (meaning, advice) = match peer_fault(failing.iter().copied(), member) {
+            _ if registered.iter().all(|url| is_local(url)) && !failing.iter().all(is_on_one_host) => (
+                " That URL leads each member to its own host.".to_owned(),
+                "Register a URL that the others reach, with `etcdctl member update ID --peer-urls=URL`.",
+            ),
+            Some(fault) => (format!(" {}", fault.meaning), fault.advice(Port::Peer)),
+            None => (
+                String::new(),
+                "Check firewalls, DNS and peer certificates for that URL, with `curl -v PEER-URL/version` on the hosts that fail.",
+            ),
+        };
+        let evidence = format!("{failure}, and the opposite direction {reverse}.{meaning}{listens}");
+        Some(warning(id, member, &evidence, advice))
     };
     let mut findings: Vec<Finding> = cluster
         .members
         .iter()
-        .filter(|member| member.is_up())
+        .filter(|member| member.is_up() || member.state == State::Partitioned)
         .filter_map(describe)
         .collect();
     findings.sort_by_key(|finding| finding.id != "wrong-peer-url");
@@ -195,7 +233,21 @@ pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
         };
         let waited = time(waited as f64 / 1e3);
         let behind = format!("It is {lag} entries and over {waited} behind the leader, and {trend}.");
-        let (cause, check) = if unapplied > 0.0 {
+        let snapshots = |name: &str| leader.last(&format!("etcd_network_snapshot_send_{name} To={}", member.id));
+        let (cause, check) = if let Some(failed) = snapshots("failures").filter(|failed| *failed >= 2.0) {
+            let cause = format!(" The leader has failed {failed} times to send it a snapshot.");
+            (
+                cause,
+                "its bandwidth and disk space, and the leader's log for \"snapshot\"".to_owned(),
+            )
+        } else if snapshots("inflights_total") > Some(0.0) {
+            let sent = snapshots("success").unwrap_or(0.0);
+            let cause = format!(" It is receiving a snapshot of the whole database, after {sent} earlier ones.");
+            (
+                cause,
+                "its bandwidth: a transfer must end before --snapshot-catchup-entries more are written".to_owned(),
+            )
+        } else if unapplied > 0.0 {
             (
                 format!(" {unapplied} entries have arrived, and wait to be applied."),
                 "its disk and CPU".to_owned(),
@@ -203,7 +255,7 @@ pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else if member.change(APPLIED)? > 0.0 {
             (" Entries arrive slowly.".to_owned(), "its bandwidth and disk".to_owned())
         } else {
-            let cause = " No entry arrives: either it is receiving a snapshot, or large packets are lost.";
+            let cause = " No entry arrives, although heartbeats do: large packets are probably lost.";
             (cause.to_owned(), format!("the MTU between it and the leader with {LARGE_PING}"))
         };
         let advice = format!("If it still lags in a minute, check {check}. Find heavy writers with `etcdctl top`.");

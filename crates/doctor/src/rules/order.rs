@@ -4,13 +4,14 @@ use crate::Finding;
 use crate::cluster::{Cluster, State};
 
 /// What can keep running members from electing a leader, the most specific first.
-const OBSTACLES: [&str; 11] = [
+const OBSTACLES: [&str; 12] = [
     "certificate-expired",
     "peer-certificates-rejected",
     "member-never-started",
     "wrong-peer-url",
     "link-down",
     "one-way-link",
+    "member-unresponsive",
     "hung-disk",
     "cpu-throttled",
     "cpu-starved",
@@ -43,6 +44,15 @@ pub(super) fn causes_first(cluster: &Cluster<'_>, findings: &mut [Finding]) {
     } else if has(findings, "quota-full") {
         lift(cluster, findings, &["no-compaction", "quota-full"], &SLOWDOWNS);
     }
+    lift(cluster, findings, &["wrong-peer-url"], &["member-partitioned"]);
+    // A client can use up what the member then lacks.
+    let abuses = ["expensive-ranges", "watchers-growing", "leases-growing"];
+    lift(
+        cluster,
+        findings,
+        &abuses,
+        &["memory-nearly-used", "cpu-starved", "slow-link", "packet-loss"],
+    );
     // Several recent crashes suggest that a member that cannot be examined is restarting too.
     if findings.iter().filter(|finding| finding.id == "unclean-stop").count() > 1 {
         lift(cluster, findings, &["unclean-stop"], &["member-unknown"]);

@@ -1,5 +1,6 @@
 //! What keeps a cluster without a known problem from being called healthy.
 
+use super::connections::{Port, fault, is_local};
 use super::{finding, names};
 use crate::cluster::{Cluster, Member, State};
 use crate::{Finding, Probe, Severity};
@@ -53,7 +54,33 @@ fn about(
     Some(finding(id, Severity::Warning, member, &describe(&members), advice))
 }
 
+/// What is wrong with the client URL of a member that the others hear, and what to check.
+fn why_unreached(member: &Member<'_>) -> Option<(&'static str, &'static str)> {
+    let info = member.info.filter(|_| member.state == State::Heard)?;
+    if info.client_urls.iter().all(|url| is_local(url)) && !info.peer_urls.iter().any(|url| is_local(url)) {
+        return Some((
+            "The advertised client URL is a loopback or wildcard address, which leads clients to their own host.",
+            "If clients on other hosts sync their endpoints, correct --advertise-client-urls.",
+        ));
+    }
+    if member.accepts_connections == Some(false) {
+        return Some((
+            "The client port accepts no connection: a firewall drops the packets, or the advertised address is wrong.",
+            "Check the firewalls for the client port, and --advertise-client-urls.",
+        ));
+    }
+    let fault = fault(member.errors.iter().map(String::as_str))?;
+    if fault.is_refusal() {
+        return Some((
+            "The process runs, so it listens for clients at another address, or a firewall rejects them.",
+            "Compare its --listen-client-urls with its --advertise-client-urls.",
+        ));
+    }
+    Some((fault.meaning, fault.advice(Port::Client)))
+}
+
 pub(super) fn unreached(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let why = cluster.members.iter().find_map(why_unreached);
     let describe = |members: &[&Member<'_>]| {
         let mut text = format!("The doctor cannot reach {}", names(members.iter().copied()));
         let errors: Vec<&str> = members.iter().flat_map(|member| &member.errors).map(String::as_str).collect();
@@ -66,14 +93,19 @@ pub(super) fn unreached(cluster: &Cluster<'_>) -> Vec<Finding> {
         if !heard.is_empty() {
             text += &format!(" Other members are in contact with {heard}, but clients may not be.");
         }
+        if let Some((meaning, _)) = why {
+            text += &format!(" {meaning}");
+        }
         for probe in cluster.evidence.probes.iter().filter(|probe| probe.is_intermediary()) {
             text += &format!(" {} is {}.", probe.endpoint, kind(probe));
         }
         text
     };
-    let advice = "Run the doctor on a member's host, or add a client or metrics URL of each member to --endpoints. If a \
-                  member responds on no host, check its log, its firewall and its file descriptors.";
-    Vec::from_iter(about(cluster, Gap::Everything, "member-unknown", describe, advice))
+    let advice = format!(
+        "{} To examine it, run the doctor on its host, or add a client or metrics URL that reaches it to --endpoints.",
+        why.map_or("If it responds on no host, check its log and its firewall.", |(_, check)| check)
+    );
+    Vec::from_iter(about(cluster, Gap::Everything, "member-unknown", describe, &advice))
 }
 
 pub(super) fn unverified(cluster: &Cluster<'_>) -> Vec<Finding> {

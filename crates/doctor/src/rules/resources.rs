@@ -1,6 +1,6 @@
 //! What a member's process can run out of, and the restarts that follow.
 
-use super::{finding, warning};
+use super::{absence, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::render::{size, time};
 use crate::{Finding, Severity};
@@ -79,6 +79,32 @@ pub(super) fn memory(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
+/// What is known of the reason for a member's last exit, and the advice.
+fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static str) {
+    let limit = member.last("quorate_memory_limit_bytes").filter(|limit| *limit > 0.0);
+    let limit = limit
+        .map(|bytes| format!(" Its memory limit is {}.", size(bytes)))
+        .unwrap_or_default();
+    match member.last("quorate_memory_oom_kills") {
+        Some(kills) if kills > 0.0 => (
+            format!(" The kernel has killed {kills} processes in its cgroup for lack of memory.{limit}"),
+            "Raise the limit: resources.limits.memory, or MemoryMax. Look for large reads with `etcdctl top`.",
+        ),
+        _ if member.last("quorate_unclean_start") > Some(0.0) => (
+            format!(
+                " It was killed, as for lack of memory or by a liveness probe, or it crashed, or its host lost power.{limit}"
+            ),
+            WHY_IT_ENDED,
+        ),
+        _ if member.is_quorate() => {
+            let stopped =
+                " Its last run ended in order, so something stops it, such as a liveness probe or a supervisor.";
+            (absence::failed_start(cluster, member).unwrap_or(stopped.to_owned()), WHY_IT_ENDED)
+        }
+        _ => (String::new(), WHY_IT_ENDED),
+    }
+}
+
 /// A member forgets its restarts, but those that stayed up count their lost connections to it.
 pub(super) fn restarts(cluster: &Cluster<'_>) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
@@ -94,13 +120,14 @@ pub(super) fn restarts(cluster: &Cluster<'_>) -> Vec<Finding> {
             // What both lost during this run was the network.
             let ends = lost(other, member) - lost(member, other);
             let evidence = format!(
-                "{started}, and {} lost contact with it {ends} times in {}, so it may keep crashing.",
+                "{started}, and {} lost contact with it {ends} times in {}, so it keeps restarting.",
                 other.name,
                 time(watched)
             );
             (ends > MAX_RESTARTS + watched / 86_400.0).then_some(evidence)
         });
-        Some(warning("member-restarting", member, &witnessed?, WHY_IT_ENDED))
+        let (reason, advice) = why_it_ended(cluster, member);
+        Some(warning("member-restarting", member, &(witnessed? + &reason), advice))
     };
     cluster.responding().filter_map(describe).collect()
 }
@@ -108,8 +135,12 @@ pub(super) fn restarts(cluster: &Cluster<'_>) -> Vec<Finding> {
 pub(super) fn unclean_stop(cluster: &Cluster<'_>) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let uptime = cluster.uptime(member).filter(|uptime| *uptime < RECENT_SECONDS)?;
-        let evidence = format!("It started {} ago, without a record of a clean stop.", time(uptime.max(1.0)));
-        (member.last("quorate_unclean_start")? > 0.0).then(|| warning("unclean-stop", member, &evidence, WHY_IT_ENDED))
+        let (reason, advice) = why_it_ended(cluster, member);
+        let evidence = format!(
+            "It started {} ago, without a record of a clean stop.{reason}",
+            time(uptime.max(1.0))
+        );
+        (member.last("quorate_unclean_start")? > 0.0).then(|| warning("unclean-stop", member, &evidence, advice))
     };
     cluster.responding().filter_map(describe).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::connections::{Port, fault};
 use super::{finding, names};
 use crate::cluster::{Cluster, Member};
 use crate::evidence::SHARED_FLAGS;
@@ -89,12 +90,29 @@ pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
             let error = other.dial_error(member).filter(|error| error.contains("certificate"))?;
             Some(format!(" {} reports: {error}.", other.name))
         });
+        let rejected = member.rejected_handshake(listener);
+        let last = rejected.filter(|it| !it.address.is_empty());
+        let last = last.map(|it| format!(" The last was from {}: {}.", it.address, it.error));
         let evidence = format!(
-            "TLS handshakes of {listener}s have failed {when}, because {cause}.{}",
-            dialled.unwrap_or_default()
+            "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}",
+            last.unwrap_or_default(),
+            dialled.as_deref().unwrap_or_default()
         );
-        let advice = "Search its log for \"rejected connection\", which names the address and the reason. With kubeadm, run \
-                      `kubeadm certs check-expiration` on that host.";
+        let port = if listener == "peer" { Port::Peer } else { Port::Client };
+        let advice = match fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref())) {
+            // Only the client knows what it disliked.
+            _ if port == Port::Client
+                && rejected.is_some_and(|it| it.error == "remote error: tls: bad certificate") =>
+            {
+                "That client rejects the member's certificate: check that --cert-file has the name to which the client \
+                 connects, and that the client trusts its CA."
+            }
+            Some(fault) => fault.advice(port),
+            None => {
+                "Search its log for \"rejected connection\", which names the address and the reason. With kubeadm, run \
+                 `kubeadm certs check-expiration` on that host."
+            }
+        };
         Some(finding(id, Severity::Warning, Some(member), &evidence, advice))
     };
     let kinds = [("peer", "peer-certificates-rejected"), ("client", "client-certificates-rejected")];

@@ -7,7 +7,7 @@ use api::pb::quorate::{SpaceResponse, SpaceRow};
 use super::{finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::{COMPACT_REVISION, IN_USE_BYTES, LAST_COMPACTION, QUOTA_BYTES, REVISION, label};
-use crate::render::{size, time};
+use crate::render::{count, size, time};
 use crate::{Finding, Severity};
 
 /// Shares of the quota: for a forecast, a warning and a critical finding.
@@ -92,8 +92,9 @@ fn culprits(member: &Member<'_>) -> Option<String> {
         .map(|row| format!(" {} grows fastest.", prefix_name(row)))
         .unwrap_or_default();
     Some(format!(
-        " The largest prefix is {}: {live} live, and {history} of history.{growing}",
-        prefix_name(largest)
+        " The largest prefix is {}: {live} live in {}, and {history} of history.{growing}",
+        prefix_name(largest),
+        count(largest.keys, "key")
     ))
 }
 
@@ -171,7 +172,9 @@ fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -
         .map_or("a compaction".to_owned(), |at| format!("`etcdctl compaction {at}`"));
     let disarm = if is_alarmed { " and `etcdctl alarm disarm`" } else { "" };
     let steps = format!("{compaction}, then `etcdctl defrag --cluster`{disarm}");
-    if history_bytes(member).is_some_and(|history| history + file - in_use < file / 10.0) {
+    if in_use > 0.0 && in_use < file / 2.0 {
+        format!("Run `etcdctl defrag --cluster`{disarm}.")
+    } else if history_bytes(member).is_some_and(|history| history + file - in_use < file / 10.0) {
         format!(
             "The space is live data. Raise --quota-backend-bytes, or delete unneeded keys. After a deletion, run a compaction, then `etcdctl defrag --cluster`{disarm}."
         )
@@ -180,6 +183,29 @@ fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -
             "To discard the history, run {steps}. If that is not enough, delete unneeded keys and repeat it, or raise --quota-backend-bytes."
         )
     }
+}
+
+/// What most of the database file is.
+fn bulk(member: &Member<'_>) -> String {
+    let [file, in_use, _] = member.sizes().map(Option::unwrap_or_default);
+    if in_use > 0.0 && in_use < file / 2.0 {
+        return " Most of the file is free pages, which only a defragmentation releases.".to_owned();
+    }
+    let revisions = member
+        .last(REVISION)
+        .zip(member.last(COMPACT_REVISION))
+        .map(|(now, from)| now - from.max(0.0));
+    match (history_bytes(member), revisions.zip(member.last("etcd_debugging_mvcc_keys_total"))) {
+        (Some(history), _) if history > in_use / 2.0 => {
+            " Most of it is history: keys are rewritten faster than it is compacted."
+        }
+        (Some(_), _) => " Most of it is live data.",
+        (None, Some((revisions, keys))) => {
+            return format!(" It has {keys} keys, and {revisions} revisions that are not compacted.");
+        }
+        (None, None) => "",
+    }
+    .to_owned()
 }
 
 fn history_bytes(member: &Member<'_>) -> Option<f64> {
@@ -218,9 +244,11 @@ pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
         size(in_use)
     );
     let evidence = format!(
-        "{}{when}{}",
+        "{}{when}{}{}{}",
         if quota > 0.0 { &sizes } else { "" },
-        culprits(member).unwrap_or_default()
+        bulk(member),
+        culprits(member).unwrap_or_default(),
+        super::load::heaviest_writer(cluster).unwrap_or_default()
     );
     let (evidence, advice) = if is_alarmed && has_room(cluster) && !has_corruption(cluster) {
         let evidence = format!("{sizes}The NOSPACE alarm is left from earlier, and still rejects writes.");

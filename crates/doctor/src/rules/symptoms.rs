@@ -1,39 +1,25 @@
 //! What clients experience, whatever the cause.
 
-use std::collections::BTreeMap;
-
 use super::{LARGE_PING, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
-use crate::metrics::{COMMITTED, REVISION, label};
+use crate::metrics::{COMMITTED, REVISION};
 use crate::render::time;
-use crate::{Finding, Probe, Severity};
+use crate::{Finding, Severity};
 
-const FIX_CAUSES: &str = "Fix the findings above. If there are none,";
-/// Fewer failures of a new kind, or a smaller share, can be one client that stops.
-const MIN_FAILURES: f64 = 3.0;
-const FAILING_SHARE: f64 = 0.02;
-/// An error recurs if it has occurred this often on average since the member started.
-const RECURRENCE_SECONDS: f64 = 600.0;
+pub(super) const FIX_CAUSES: &str = "Fix the findings above. If there are none,";
+const MIN_SLOW: f64 = 3.0;
 const SLOW_SECONDS: f64 = 0.8;
 const SLOW_SHARE: f64 = 0.1;
+
+pub(super) fn is_unexplained(finding: &Finding) -> bool {
+    finding.advice.starts_with(FIX_CAUSES)
+}
 
 /// For the first finding, above which there is none.
 pub(super) fn omit_reference_to_causes(finding: &mut Finding) {
     if let Some(rest) = finding.advice.strip_prefix(FIX_CAUSES) {
         finding.advice = format!("No rule knows the cause, so{rest}");
     }
-}
-
-/// What a gRPC code suggests. The other codes are ordinary answers, such as an expired lease.
-fn meaning(code: &str) -> Option<&'static str> {
-    Some(match code {
-        "Unavailable" | "DeadlineExceeded" | "Canceled" => "timed out or was refused",
-        "InvalidArgument" => "over --max-request-bytes or --max-txn-ops, malformed, or with wrong credentials",
-        "ResourceExhausted" => "over a quota, a size limit or the write queue",
-        "Unauthenticated" | "PermissionDenied" => "not authorized",
-        "Unknown" | "Internal" | "DataLoss" => "an error of the member",
-        _ => return None,
-    })
 }
 
 /// Heartbeats and reads are small, so they can succeed while no write does.
@@ -87,56 +73,13 @@ pub(super) fn reads(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter(|_| has_quorum).filter_map(describe).collect()
 }
 
-pub(super) fn errors(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let describe = |member: &Member<'_>| {
-        let (first, last) = member.window()?;
-        // Of the doctor's two reads, a refused one is not recorded.
-        let served = |probe: &Probe| probe.reads.iter().filter(|read| read.revision > 0).count();
-        let own_failures: usize = member.probes.iter().map(|probe| 2_usize.saturating_sub(served(probe))).sum();
-        let recurring = MIN_FAILURES.max(cluster.uptime(member).unwrap_or(0.0) / RECURRENCE_SECONDS);
-        let (mut total, mut failed, mut has_failed_before) = (0.0, BTreeMap::<(&str, &str), f64>::new(), false);
-        for (labels, count) in last.each("grpc_server_handled_total") {
-            let (method, code) = (label(labels, "grpc_method")?, label(labels, "grpc_code")?);
-            let is_data = matches!(label(labels, "grpc_service")?, "etcdserverpb.KV" | "etcdserverpb.Lease");
-            let is_endless = matches!(method, "Watch" | "LeaseKeepAlive");
-            // Such a stream also ends with these codes when its client leaves.
-            if is_endless && matches!(code, "Canceled" | "Unavailable" | "DeadlineExceeded" | "Unknown")
-                || !is_data && !is_endless && method != "Authenticate"
-            {
-                continue;
-            }
-            let earlier = *first.series.get(&format!("grpc_server_handled_total{labels}")).unwrap_or(&0.0);
-            let mut count = count - earlier;
-            total += count;
-            if method == "Range" {
-                count -= own_failures as f64;
-            }
-            if count > 0.0 && meaning(code).is_some() {
-                *failed.entry((code, method)).or_default() += count;
-                // Clients log in again when their token has expired.
-                has_failed_before |= earlier >= recurring && !matches!(code, "Canceled" | "Unauthenticated");
-            }
-        }
-        let count: f64 = failed.values().sum();
-        let ((code, method), _) = failed.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-        let evidence = format!(
-            "{count} of {total} requests failed just now, mostly {method} with {code}: {}.",
-            meaning(code)?
-        );
-        let advice = format!("{FIX_CAUSES} read the errors in the clients' logs and the member's.");
-        let is_failing = (count >= MIN_FAILURES || has_failed_before) && count >= FAILING_SHARE * total;
-        is_failing.then(|| warning("requests-fail", member, &evidence, &advice))
-    };
-    cluster.responding().filter_map(describe).collect()
-}
-
 pub(super) fn slowness(cluster: &Cluster<'_>) -> Vec<Finding> {
     let of_clients = |member: &Member<'_>| {
         let (first, last) = member.window()?;
         let times = last.histogram("etcd_server_request_duration_seconds", Some(first));
         let slow = times.above(SLOW_SECONDS);
         let evidence = format!("{slow} of {} requests took over {} just now.", times.count(), time(SLOW_SECONDS));
-        (slow >= MIN_FAILURES.max(SLOW_SHARE * times.count())).then_some(evidence)
+        (slow >= MIN_SLOW.max(SLOW_SHARE * times.count())).then_some(evidence)
     };
     let own = |member: &Member<'_>| {
         let reads = member

@@ -1,5 +1,6 @@
 //! Rules on constructed evidence. `tests/go/cmd/doctor` injects the faults into real clusters.
 
+mod causes;
 mod proof;
 mod resources;
 
@@ -164,8 +165,8 @@ fn a_member_that_only_we_cannot_reach_is_unknown_and_not_down() {
     );
     assert_eq!(
         diagnosis.summary,
-        "Clients are served. The cluster may not survive a further failure (2 of 3 voters known to work). The health of \
-         m3 is unknown."
+        "Clients are served at m1, m2. The cluster may not survive a further failure (2 of 3 voters known to work). The \
+         health of m3 is unknown."
     );
     assert!(
         diagnosis.unchecked[0].starts_with("m3: everything but"),
@@ -320,7 +321,7 @@ fn a_filling_quota_names_the_prefix_and_the_time() {
     evidence.probes[1].space = vec![SpaceResponse { rows, other: None }];
     let text = &diagnose(&evidence).findings[0].evidence;
     assert!(
-        text.contains("full in 60 min. The largest prefix is /registry/events/: 400 MB live"),
+        text.contains("full in 60 min. Most of it is live data. The largest prefix is /registry/events/: 400 MB live"),
         "{text}"
     );
 }

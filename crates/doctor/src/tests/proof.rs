@@ -136,7 +136,7 @@ fn failures_are_reported_without_a_known_cause() {
             format!(r#"grpc_code="{code}",grpc_method="{method}",grpc_service="etcdserverpb.KV",grpc_type="unary""#);
         format!("grpc_server_handled_total{{{labels}}}")
     };
-    set(&mut evidence, 1, &calls("Range", "OutOfRange"), [0.0, 90.0]);
+    set(&mut evidence, 1, &calls("Compact", "OutOfRange"), [0.0, 90.0]);
     set(&mut evidence, 1, &calls("Range", "PermissionDenied"), [0.0, 2.0]);
     set(&mut evidence, 2, &calls("Put", "InvalidArgument"), [50.0, 54.0]);
     fail_reads(&mut evidence, 3);

@@ -1,25 +1,31 @@
 //! Collects the evidence for the rules of the `doctor` crate.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use api::pb::etcdserverpb::{RangeRequest, StatusRequest};
-use api::pb::quorate::{MetricsRequest, ReportRequest, ReportResponse, SpaceRequest, SpaceResponse};
+use api::pb::quorate::{
+    MetricsRequest, ReportRequest, ReportResponse, SpaceRequest, SpaceResponse, TrafficRequest, TrafficRow,
+};
 use api::{ClusterId, Code, MemberId};
 use doctor::{Evidence, Probe, Scrape, Status};
 use futures_util::future::join_all;
 
-use super::members::{Candidate, Connection, Members};
+use super::members::{Candidate, Connection, Members, NO_RESPONSE, or_by_http};
 use super::verify;
 
 /// The time between the two scrapes, whose difference shows the current activity.
-pub const WINDOW: Duration = Duration::from_secs(2);
+const WINDOW: Duration = Duration::from_secs(2);
+const SAMPLE: Duration = Duration::from_millis(1500);
 /// The pause between pairs of pings. It does not divide a second, so the pings narrow down when the `Date` header
 /// changes.
 const PING_INTERVAL: Duration = Duration::from_millis(130);
 /// How many rows of each Space response are kept. The rest are added to `other`.
 const MAX_PREFIXES: usize = 100;
+/// How many rows of a traffic sample are kept: the first by requests, and the first by bytes.
+const MAX_BUSIEST: usize = 5;
 
 #[derive(serde::Deserialize)]
 struct DebugVars {
@@ -30,19 +36,27 @@ fn unix_ms(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// A zero `window` takes one scrape.
-pub async fn examine(members: &Members, window: Duration) -> Evidence {
+/// How much an examination collects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    OneScrape,
+    Window,
+    /// A traffic sample costs each request a lock, so the console's polls take none.
+    WindowAndTraffic,
+}
+
+pub async fn examine(members: &Members, depth: Depth) -> Evidence {
     // If a member stops meanwhile, the evidence from before and after is inconsistent, so collect it again.
     let is_interrupted = Cell::new(false);
-    let evidence = examine_once(members, window, &is_interrupted).await;
+    let evidence = examine_once(members, depth, &is_interrupted).await;
     if is_interrupted.get() {
-        examine_once(members, window, &is_interrupted).await
+        examine_once(members, depth, &is_interrupted).await
     } else {
         evidence
     }
 }
 
-async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
+async fn examine_once(members: &Members, depth: Depth, is_interrupted: &Cell<bool>) -> Evidence {
     let list = members.discover().await;
     let (time_ms, started) = (unix_ms(SystemTime::now()), Instant::now());
     let probe = async |candidate: &Candidate| {
@@ -61,7 +75,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
                         Some(_) => BTreeMap::new(),
                     }
                 };
-                let (probe, responders) = tokio::join!(examination.run(window), responders);
+                let (probe, responders) = tokio::join!(examination.run(depth), responders);
                 Probe {
                     responders,
                     is_proxy: connection.is_proxy.get(),
@@ -110,33 +124,72 @@ struct Examination<'c> {
 }
 
 impl Examination<'_> {
-    async fn run(self, window: Duration) -> Probe {
+    async fn run(self, depth: Depth) -> Probe {
+        let window = if depth == Depth::OneScrape { Duration::ZERO } else { WINDOW };
         let mut probe = Probe::default();
         let start =
             async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_expiry()) };
-        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.started + window));
+        let samples = async {
+            match depth {
+                Depth::WindowAndTraffic => tokio::join!(self.busiest("key"), self.busiest("address")),
+                Depth::OneScrape | Depth::Window => Default::default(),
+            }
+        };
+        let ((status, scrape, space, expiry), (keys, clients), ()) =
+            tokio::join!(start, samples, self.ping(&mut probe, self.started + window));
         (probe.status, probe.certificate_expiry_seconds) = (status, expiry);
+        (probe.busiest_keys, probe.busiest_clients, probe.sample_ms) = (keys, clients, SAMPLE.as_millis() as u64);
         probe.scrapes.extend(scrape);
         probe.space.extend(space);
         if probe.member_id().is_some() {
             tokio::time::sleep_until((self.started + window).into()).await;
             let end = async {
                 if !window.is_zero() {
-                    let (scrape, space) = tokio::join!(self.scrape(), self.space());
+                    let space = async { if self.is_grpc_silent() { None } else { self.space().await } };
+                    let (scrape, space) = tokio::join!(self.scrape(), space);
                     probe.scrapes.extend(scrape);
                     probe.space.extend(space);
                 }
                 // After the scrape, which must not count this read.
                 self.exists("compact_rev_key", &self.connection.is_kubernetes).await
             };
-            (probe.is_kubernetes, probe.report, probe.flags) = tokio::join!(end, self.report(), self.flags());
+            let report = async {
+                let report = self.report().await;
+                // A report has the flags too.
+                let flags = if report.is_some() { BTreeMap::new() } else { self.flags().await };
+                (report, flags)
+            };
+            (probe.is_kubernetes, (probe.report, probe.flags)) = tokio::join!(end, report);
             // A Quorate member reports its quotas in its metrics, which needs no read.
             if probe.report.is_none() {
                 probe.has_prefix_quotas = self.exists(quotas::KEY, &self.connection.has_prefix_quotas).await;
             }
+        } else if self.is_grpc_silent() {
+            probe.accepts_connections = self.connection.accepts_connections().await;
         }
         probe.errors = self.errors.into_inner();
         probe
+    }
+
+    fn is_grpc_silent(&self) -> bool {
+        self.errors.borrow().get("Status").is_some_and(|error| error == NO_RESPONSE)
+    }
+
+    async fn busiest(&self, by: &str) -> Vec<TrafficRow> {
+        let request = TrafficRequest {
+            by: by.to_owned(),
+            duration_ms: SAMPLE.as_millis() as u64,
+            ..TrafficRequest::default()
+        };
+        // A longer wait would delay the verdict on a member that hangs.
+        let client = self.connection.client.with_timeout(Some(self.members.timeout().max(WINDOW)));
+        let mut rows = client.traffic(&request).await.map(|sample| sample.rows).unwrap_or_default();
+        rows.sort_by_key(|row| Reverse(row.reads + row.writes + row.lease_grants));
+        if let Some(rest) = rows.get_mut(MAX_BUSIEST..) {
+            rest.sort_by_key(|row| Reverse(row.request_bytes + row.response_bytes + row.watch_bytes));
+        }
+        rows.truncate(2 * MAX_BUSIEST);
+        rows
     }
 
     fn record_error<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {
@@ -177,12 +230,11 @@ impl Examination<'_> {
 
     async fn scrape(&self) -> Option<Scrape> {
         // A port may serve only gRPC, and a load balancer keeps a gRPC connection at one member.
-        let body = match self.connection.client.metrics(&MetricsRequest {}).await {
-            Ok(response) => Ok(response.text.into()),
-            Err(error) if error.code == Code::DeadlineExceeded => Err(self.members.explain(&error)),
-            Err(_) => self.connection.get_body("/metrics").await,
+        let call = async {
+            let response = self.connection.client.metrics(&MetricsRequest {}).await.ok()?;
+            Some(response.text.into())
         };
-        let body = self.record_error("/metrics", body)?;
+        let body = self.record_error("/metrics", or_by_http(call, self.connection.get_body("/metrics")).await)?;
         let scrape = Scrape::parse(&String::from_utf8_lossy(&body), self.started.elapsed().as_millis() as u64);
         self.record_error("/metrics", scrape.ok_or_else(|| "not the metrics of a member".to_owned()))
     }
@@ -200,7 +252,11 @@ impl Examination<'_> {
     }
 
     async fn report(&self) -> Option<ReportResponse> {
-        match self.record_call_error("Report", self.connection.client.report(&ReportRequest {}).await) {
+        let report = match self.is_grpc_silent() {
+            true => self.record_error("Report", Err(NO_RESPONSE.to_owned())),
+            false => self.record_call_error("Report", self.connection.client.report(&ReportRequest {}).await),
+        };
+        match report {
             None => self.record_error("/diagnostics", self.connection.json("/diagnostics").await),
             report => report,
         }

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
 use api::{ClusterId, Code, Error, MemberId, Status};
 use bytes::Bytes;
 use client::{Client, Connector as _, http1};
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{Either, join_all, select, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Limited};
 
@@ -30,6 +31,9 @@ const SAMPLED_CONNECTIONS: usize = 7;
 /// The console must not open those connections at every refresh.
 const RESPONDERS_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_BODY_BYTES: usize = 32 << 20;
+/// How long a gRPC call runs before HTTP is tried too.
+const HTTP_DELAY: Duration = Duration::from_millis(500);
+pub const NO_RESPONSE: &str = "no response in time";
 
 pub struct Members {
     settings: Settings,
@@ -86,17 +90,37 @@ pub fn explain(error: &Status) -> String {
         _ if error.message.contains("close_notify") => {
             "the connection was closed; the port may serve only gRPC".to_owned()
         }
-        (Code::DeadlineExceeded, _) => "no response in time".to_owned(),
+        (Code::DeadlineExceeded, _) => NO_RESPONSE.to_owned(),
         (Code::Unimplemented, _) => "not supported by etcd, earlier releases or a metrics URL".to_owned(),
         _ => error.message.to_string(),
+    }
+}
+
+/// The result of a gRPC call, or of an HTTP request if the call fails or is slower. A member that is starting responds only
+/// to HTTP.
+pub async fn or_by_http<T>(
+    call: impl Future<Output = Option<T>>,
+    request: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let (mut call, mut request) = (pin!(call), pin!(request));
+    match tokio::time::timeout(HTTP_DELAY, &mut call).await {
+        Ok(Some(response)) => Ok(response),
+        Ok(None) => request.await,
+        Err(_) => match select(call, &mut request).await {
+            Either::Left((Some(response), _)) | Either::Right((Ok(response), _)) => Ok(response),
+            Either::Left((None, request)) => request.await,
+            Either::Right((Err(error), call)) => call.await.ok_or(error),
+        },
     }
 }
 
 impl Connection {
     /// The response to a GET, whatever its status.
     pub async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
+        // A member that serves no client yet responds only with this query. etcd ignores it.
+        let query = if path.contains('?') { "" } else { "?starting=true" };
         let fetch = async {
-            let request = http::Request::get(path).header("host", self.endpoint.authority());
+            let request = http::Request::get(format!("{path}{query}")).header("host", self.endpoint.authority());
             let request = request.body(String::new()).map_err(|error| error.to_string())?;
             let response = self.http.send(request).await;
             let (head, body) = response
@@ -110,7 +134,7 @@ impl Connection {
         };
         tokio::time::timeout(self.timeout, fetch)
             .await
-            .unwrap_or_else(|_| Err("no response in time".to_owned()))
+            .unwrap_or_else(|_| Err(NO_RESPONSE.to_owned()))
     }
 
     pub async fn get_body(&self, path: &str) -> Result<Bytes, String> {
@@ -124,6 +148,15 @@ impl Connection {
 
     pub async fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T, String> {
         serde_json::from_slice(&self.get_body(path).await?).map_err(|error| error.to_string())
+    }
+
+    /// The kernel accepts connections for a process that does not run, but not for a host that is off.
+    pub async fn accepts_connections(&self) -> Option<bool> {
+        match tokio::time::timeout(self.timeout / 2, client::open(&self.endpoint.target)).await {
+            Ok(Ok(_)) => Some(true),
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => None,
+            _ => Some(false),
+        }
     }
 
     pub async fn certificate_expiry(&self) -> Option<i64> {

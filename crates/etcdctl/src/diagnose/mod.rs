@@ -20,6 +20,8 @@ use crate::settings::Settings;
 use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run};
 
+use examine::Depth;
+
 pub use members::Members;
 pub use top::TOP;
 
@@ -56,7 +58,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
         Some(path) => read_bundle(Path::new(path))?,
         None => {
             let members = Members::new(&context, settings)?;
-            let evidence = examine::examine(&members, examine::WINDOW).await;
+            let evidence = examine::examine(&members, Depth::WindowAndTraffic).await;
             members.check_login()?;
             evidence
         }
@@ -91,7 +93,7 @@ fn read_bundle(path: &Path) -> Result<Evidence, Exit> {
 
 impl console::Source for Members {
     async fn examine(&self, is_quick: bool) -> Evidence {
-        examine::examine(self, if is_quick { std::time::Duration::ZERO } else { examine::WINDOW }).await
+        examine::examine(self, if is_quick { Depth::OneScrape } else { Depth::Window }).await
     }
 
     async fn client(&self) -> Result<client::Client, String> {

@@ -1,0 +1,188 @@
+//! Explains delays that no fault explains: by the load, by etcd's maintenance, or by what remains, the network.
+
+use std::collections::BTreeSet;
+
+use api::pb::quorate::TrafficRow;
+
+use super::host::FSYNC;
+use super::{LARGE_PING, finding, symptoms, warning};
+use crate::cluster::{Cluster, Member};
+use crate::metrics::label;
+use crate::render::size;
+use crate::{Finding, Probe, Severity};
+
+const MESSAGES: &str = "grpc_server_msg_received_total";
+/// Per second and member. A large Kubernetes cluster stays below each.
+const HEAVY_REQUESTS: f64 = 1000.0;
+const HEAVY_WATCH_RESPONSES: f64 = 5000.0;
+const HEAVY_BYTES: f64 = 10e6;
+/// bcrypt takes a core for a tenth of a second.
+const HEAVY_LOGINS: f64 = 5.0;
+/// A member that uses this much of a core takes part in its host's CPU shortage.
+const BUSY_CORES: f64 = 0.3;
+/// A bound of the histograms of requests and of fsyncs.
+const DELAYED_SECONDS: f64 = 0.128;
+const DELAYED_SHARE: f64 = 0.1;
+/// A key or a client is named if it has this share of a sample's top rows.
+const DOMINANT_SHARE: f64 = 0.5;
+
+/// The row that dominates a sample by `weight`, and its weight per second.
+fn dominant<'e>(probe: &Probe, rows: &'e [TrafficRow], weight: fn(&TrafficRow) -> u64) -> Option<(&'e str, f64)> {
+    let top = rows.iter().max_by_key(|row| weight(row)).filter(|row| weight(row) > 0)?;
+    let total: f64 = rows.iter().map(|row| weight(row) as f64).sum();
+    let rate = weight(top) as f64 * 1e3 / probe.sample_ms.max(1) as f64;
+    (weight(top) as f64 >= DOMINANT_SHARE * total).then_some((&top.name, rate))
+}
+
+/// A sentence about the key and the client that account for most of the written bytes, if any do.
+pub(super) fn heaviest_writer(cluster: &Cluster<'_>) -> Option<String> {
+    let written = |row: &TrafficRow| if row.writes > 0 { row.request_bytes } else { 0 };
+    let probes = cluster.responding().flat_map(|member| &member.probes);
+    let (probe, (client, rate)) = probes
+        .filter_map(|probe| Some((probe, dominant(probe, &probe.busiest_clients, written)?)))
+        .max_by(|a, b| a.1.1.total_cmp(&b.1.1))?;
+    let key = dominant(probe, &probe.busiest_keys, written).filter(|(_, own)| *own >= DOMINANT_SHARE * rate);
+    let key = key.map(|(key, _)| format!(", mostly to rewrite the key {key}")).unwrap_or_default();
+    Some(format!(
+        " The heaviest writer is {client}, which sends {} a second{key}.",
+        size(rate)
+    ))
+}
+
+/// A histogram's observations during the examination: those that were delayed, and all.
+fn delayed(member: &Member<'_>, name: &str) -> Option<(f64, f64)> {
+    let (first, last) = member.window()?;
+    let times = last.histogram(name, Some(first));
+    Some((times.above(DELAYED_SECONDS), times.count()))
+}
+
+fn cores(member: &Member<'_>) -> f64 {
+    member.rate("process_cpu_seconds_total")
+}
+
+/// How many times over its highest threshold a member's load is, and the finding.
+fn heavy_load(member: &Member<'_>) -> Option<(f64, Finding)> {
+    let methods =
+        BTreeSet::from_iter(member.scrapes().last()?.each(MESSAGES).filter_map(|it| label(it.0, "grpc_method")));
+    let rate = |method: &str| member.rate(&format!("{MESSAGES} grpc_method={method}"));
+    let method = methods.into_iter().max_by(|a, b| rate(a).total_cmp(&rate(b)))?;
+    let [received, sent] =
+        ["received", "sent"].map(|it| member.rate(&format!("etcd_network_client_grpc_{it}_bytes_total")));
+    let (requests, logins) = (member.rate(MESSAGES), rate("Authenticate"));
+    let responses = member.rate("grpc_server_msg_sent_total grpc_method=Watch");
+    let kinds = [
+        (
+            requests / HEAVY_REQUESTS,
+            format!("Clients send it {requests:.0} requests a second, mostly {method}."),
+            "Slow that client down",
+        ),
+        (
+            received / HEAVY_BYTES,
+            format!("Clients send it {} a second.", size(received)),
+            "Make that client write less",
+        ),
+        (
+            sent / HEAVY_BYTES,
+            format!(
+                "It sends its clients {} a second, in {responses:.0} watch responses and {:.0} ranges.",
+                size(sent),
+                rate("Range")
+            ),
+            "Make that client read or watch less",
+        ),
+        (
+            responses / HEAVY_WATCH_RESPONSES,
+            format!("It sends {responses:.0} watch responses a second, because many watchers get each write."),
+            "Reduce the watchers or the writes to their keys",
+        ),
+        (
+            logins / HEAVY_LOGINS,
+            format!("Clients log in {logins:.0} times a second, and each login computes a bcrypt hash."),
+            "Make that client reuse its token or use a certificate",
+        ),
+    ];
+    let (load, what, fix) = kinds.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|it| it.0 >= 1.0)?;
+    let weight: fn(&TrafficRow) -> u64 = match received.max(sent) >= HEAVY_BYTES {
+        true => |row| row.request_bytes.saturating_add(row.response_bytes).saturating_add(row.watch_bytes),
+        false => |row| row.reads.saturating_add(row.writes).saturating_add(row.lease_grants),
+    };
+    let named = |words: &str, rows: fn(&Probe) -> &[TrafficRow]| {
+        let top = member.probes.iter().find_map(|probe| dominant(probe, rows(probe), weight));
+        top.map(|(name, _)| format!(" {words} {name}.")).unwrap_or_default()
+    };
+    let evidence = format!(
+        "{what} It uses {:.1} cores.{}{}",
+        cores(member),
+        named("The busiest client is", |probe| &probe.busiest_clients),
+        named("The busiest key is", |probe| &probe.busiest_keys)
+    );
+    let find = if member.is_quorate() {
+        "`etcdctl top --by=address`"
+    } else {
+        "`ss -tni` on its host"
+    };
+    let advice = format!("{fix}: find it with {find}. If the load is intended, give the members more resources.");
+    Some((load, warning("heavy-load", member, &evidence, &advice)))
+}
+
+/// Quorate does neither under a lock that requests need.
+fn maintenance(member: &Member<'_>) -> Option<Finding> {
+    let deleted = member
+        .change("etcd_debugging_mvcc_db_compaction_keys_total")
+        .filter(|_| !member.is_quorate())?;
+    let batches = member.change("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count")?;
+    let evidence = "It is compacting a long history, and requests wait for each batch.";
+    let advice = "Wait until it has ended. Compact more often, so that each compaction is short.";
+    (batches >= 3.0 || deleted >= 10_000.0).then(|| warning("compacting", member, evidence, advice))
+}
+
+fn network(cluster: &Cluster<'_>) -> Option<Finding> {
+    let is_fast = |member: &Member<'_>| {
+        let stages = [
+            FSYNC,
+            "etcd_disk_backend_commit_duration_seconds",
+            "etcd_server_apply_duration_seconds",
+        ];
+        let mut pings = member.probes.iter().flat_map(|probe| &probe.response_times_us).peekable();
+        stages.iter().all(|name| delayed(member, name).is_some_and(|(slow, _)| slow == 0.0))
+            && member.change(&format!("{FSYNC}_count")) > Some(0.0)
+            && pings.peek().is_some()
+            && pings.all(|us| (*us as f64) < 2.0 * DELAYED_SECONDS * 1e6)
+    };
+    let evidence = "Requests wait, although every member's disk, applies and HTTP responses are fast. So the time is spent \
+                    between the members, where packets are probably lost or delayed.";
+    let advice = format!(
+        "Look for retransmissions with `ss -ti` on the members' hosts. Test the paths with `mtr`, and with {LARGE_PING}."
+    );
+    (cluster.voters().count() > 1 && cluster.members.iter().all(is_fast))
+        .then(|| finding("network-delays", Severity::Warning, None, evidence, &advice))
+}
+
+/// The cause that belongs in front of the findings, if there is one.
+pub(super) fn cause(cluster: &Cluster<'_>, findings: &[Finding]) -> Option<Finding> {
+    let first = findings.first().map(|finding| finding.id);
+    let is_unexplained = findings.first().is_some_and(symptoms::is_unexplained);
+    let is_affected = |member: &&Member<'_>| match first {
+        Some("cpu-starved") => cores(member) >= BUSY_CORES,
+        Some("slow-link" | "packet-loss") => ["received", "sent"]
+            .iter()
+            .any(|it| member.rate(&format!("etcd_network_client_grpc_{it}_bytes_total")) >= HEAVY_BYTES),
+        Some("lagging-follower" | "member-unfit" | "memory-nearly-used" | "slow-watchers") => true,
+        Some(_) => is_unexplained,
+        None => {
+            let is_delayed = |(slow, all): (f64, f64)| slow >= (DELAYED_SHARE * all).max(3.0);
+            delayed(member, "etcd_server_request_duration_seconds").is_some_and(is_delayed)
+        }
+    };
+    let heaviest = cluster
+        .responding()
+        .filter(is_affected)
+        .filter_map(heavy_load)
+        .max_by(|a, b| a.0.total_cmp(&b.0));
+    let waits =
+        is_unexplained && matches!(first, Some("requests-slow" | "reads-fail" | "writes-stalled" | "writes-fail"));
+    heaviest
+        .map(|(_, finding)| finding)
+        .or_else(|| cluster.responding().filter(|_| is_unexplained).find_map(maintenance))
+        .or_else(|| network(cluster).filter(|_| waits))
+}

@@ -1,0 +1,232 @@
+//! The first finding names the cause, and not only its symptom.
+
+use super::*;
+
+fn first(evidence: &Evidence) -> (&'static str, String) {
+    let finding = diagnose(evidence).findings.remove(0);
+    (finding.id, format!("{} {}", finding.evidence, finding.advice))
+}
+
+#[track_caller]
+fn assert_first(evidence: &Evidence, id: &str, phrase: &str) {
+    let (found, text) = first(evidence);
+    assert!(found == id && text.contains(phrase), "{found}: {text}");
+}
+
+fn fail_link(evidence: &mut Evidence, from: usize, to: usize, error: &str) {
+    report(evidence, from).links.push(Link {
+        to: to.to_string(),
+        error: error.to_owned(),
+        ..Link::default()
+    });
+}
+
+/// Sets a histogram to `count` new observations between two bounds.
+fn observe(evidence: &mut Evidence, id: usize, series: &str, (low, high): (f64, f64), count: f64) {
+    for (bound, count) in [(low, 0.0), (high, count), (f64::INFINITY, count)] {
+        set(evidence, id, &series.replace("BOUND", &bound.to_string()), [0.0, count]);
+    }
+}
+
+fn slow_down(evidence: &mut Evidence, id: usize) {
+    observe(
+        evidence,
+        id,
+        r#"etcd_server_request_duration_seconds_bucket{le="BOUND"}"#,
+        (1.024, 2.048),
+        9.0,
+    );
+}
+
+#[test]
+fn a_member_that_is_cut_off_is_explained_by_the_error_of_its_links() {
+    for (error, meaning) in [
+        ("dial 10.0.0.3:2380: i/o timeout", "packets are dropped"),
+        ("dial expired-proxy.example:2380: i/o timeout", "packets are dropped"),
+        ("lookup m3: no such host", "does not resolve"),
+        ("no route to host", "no route"),
+        ("cluster ID mismatch", "different cluster IDs"),
+        ("x509: certificate signed by unknown authority", "does not trust"),
+        ("x509: certificate is valid for a, not b", "alternative names"),
+    ] {
+        let mut evidence = healthy();
+        for (id, from) in [(1, 3), (3, 1)] {
+            let series = format!("etcd_network_peer_received_bytes_total{{From=\"{from}\"}}");
+            set(&mut evidence, id, &series, [5.0; 2]);
+        }
+        set(&mut evidence, 3, "etcd_server_has_leader", [0.0; 2]);
+        fail_link(&mut evidence, 1, 3, error);
+        assert_first(&evidence, "member-partitioned", meaning);
+        report(&mut evidence, 3).flags.push(Flag {
+            name: "listen-peer-urls".to_owned(),
+            value: "http://127.0.0.1:2380".to_owned(),
+        });
+        assert_first(&evidence, "wrong-peer-url", "listens only at");
+    }
+}
+
+#[test]
+fn a_cluster_that_has_never_formed_needs_no_recovery() {
+    let mut evidence = healthy();
+    evidence.members.iter_mut().for_each(|member| member.client_urls.clear());
+    [2, 3].into_iter().for_each(|id| kill(&mut evidence, id));
+    fail_reads(&mut evidence, 1);
+    let text = diagnose(&evidence).to_string();
+    assert!(
+        text.contains("never formed") && !text.contains("recover") && !text.contains("existing"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_frozen_process_is_told_from_a_host_that_is_gone() {
+    let mut evidence = healthy();
+    evidence.probes[2]
+        .errors
+        .insert("Status".to_owned(), "no response in time".to_owned());
+    let mut is_heard = evidence.clone();
+    kill(&mut evidence, 3);
+    evidence.probes[2].accepts_connections = Some(false);
+    assert_first(&evidence, "member-down", "its host is off");
+    evidence.probes[2].accepts_connections = Some(true);
+    assert_first(&evidence, "member-down", "is frozen");
+    assert!(!first(&evidence).1.contains("member remove"));
+
+    silence(&mut is_heard, 3);
+    is_heard.probes[2].accepts_connections = Some(true);
+    assert_first(&is_heard, "member-unresponsive", "file descriptors");
+    is_heard.probes[2].accepts_connections = Some(false);
+    assert_first(&is_heard, "member-unknown", "firewall drops");
+    is_heard.members[2].client_urls = vec!["http://127.0.0.1:2379".to_owned()];
+    assert_first(&is_heard, "member-unknown", "loopback");
+}
+
+#[test]
+fn a_rare_error_counts_only_while_it_recurs() {
+    let with = |method: &str, error: api::Error, (count, first_age_ms, age_ms)| {
+        let mut evidence = healthy();
+        report(&mut evidence, 2).failures.push(Failure {
+            method: method.to_owned(),
+            error: error.message().to_owned(),
+            key: "/key".to_owned(),
+            address: "10.0.0.9".to_owned(),
+            request_bytes: 2_000_000,
+            count,
+            first_age_ms,
+            age_ms,
+        });
+        evidence
+    };
+    let (too_large, compacted) = (api::Error::RequestTooLarge, api::Error::Compacted);
+    assert_first(
+        &with("Put", too_large, (4, 100_000, 20_000)),
+        "requests-fail",
+        "at /key from 10.0.0.9 with 2.0 MB",
+    );
+    assert_first(&with("Watch", compacted, (20, 40_000, 1000)), "requests-fail", "keep more history");
+    for (method, error, streak) in [
+        ("Put", too_large, (2, 100_000, 0)),
+        ("Put", too_large, (50, 4000, 0)),
+        ("Put", too_large, (50, 100_000, 60_000)),
+        ("Watch", compacted, (4, 100_000, 0)),
+        ("Compact", compacted, (50, 50_000, 0)),
+        ("LeaseRevoke", api::Error::LeaseNotFound, (50, 50_000, 0)),
+        ("Put", api::Error::InvalidAuthToken, (50, 50_000, 0)),
+    ] {
+        assert_eq!(found(&with(method, error, streak)), [""; 0], "{method} {error} {streak:?}");
+    }
+}
+
+#[test]
+fn load_is_a_finding_only_if_something_suffers() {
+    let mut evidence = healthy();
+    set(
+        &mut evidence,
+        2,
+        r#"grpc_server_msg_received_total{grpc_method="Put"}"#,
+        [0.0, 9000.0],
+    );
+    evidence.probes[1].sample_ms = 1500;
+    evidence.probes[1].busiest_clients = vec![TrafficRow {
+        name: "10.0.0.9".to_owned(),
+        writes: 6000,
+        ..TrafficRow::default()
+    }];
+    assert_eq!(found(&evidence), [""; 0]);
+    slow_down(&mut evidence, 2);
+    assert_first(&evidence, "heavy-load", "4500 requests a second, mostly Put");
+    assert_first(&evidence, "heavy-load", "busiest client is 10.0.0.9");
+    // A fault of the host is the better explanation.
+    report(&mut evidence, 2).intervals = vec![Interval {
+        duration_ms: 5000,
+        throttled_ms: 3000,
+        ..Interval::default()
+    }];
+    assert_eq!(found(&evidence), ["cpu-throttled m2", "requests-slow m2"]);
+}
+
+#[test]
+fn the_network_is_blamed_only_if_every_member_is_shown_to_be_fast() {
+    let mut evidence = healthy();
+    slow_down(&mut evidence, 2);
+    for id in 1..=3 {
+        assert_eq!(found(&evidence), ["requests-slow m2"]);
+        set(&mut evidence, id, "etcd_disk_wal_fsync_duration_seconds_count", [0.0, 9.0]);
+        evidence.probes[id - 1].response_times_us = vec![300];
+    }
+    assert_eq!(found(&evidence), ["network-delays ", "requests-slow m2"]);
+    observe(
+        &mut evidence,
+        1,
+        r#"etcd_disk_wal_fsync_duration_seconds_bucket{le="BOUND"}"#,
+        (0.128, 0.256),
+        1.0,
+    );
+    assert_eq!(found(&evidence), ["requests-slow m2"]);
+}
+
+#[test]
+fn a_slow_apply_on_etcd_is_reported_only_if_it_can_be_dated() {
+    let mut evidence = healthy();
+    let series = r#"etcd_server_apply_duration_seconds_bucket{op="LeaseRevoke",le="BOUND"}"#;
+    for id in [1, 2] {
+        evidence.probes[id - 1].report = None;
+        for other in 1..=3 {
+            set(
+                &mut evidence,
+                id,
+                &format!("etcd_network_active_peers{{Remote=\"{other}\"}}"),
+                [1.0; 2],
+            );
+        }
+        observe(&mut evidence, id, series, (1.6384, 3.2768), 1.0);
+    }
+    assert_eq!(found(&evidence), ["apply-stall m1"]);
+    assert_first(&evidence, "apply-stall", "LeaseRevoke took over 1.6 s just now");
+    for id in [1, 2] {
+        for bound in ["3.2768", "inf"] {
+            set(&mut evidence, id, &series.replace("BOUND", bound), [1.0; 2]);
+        }
+    }
+    for (uptime, findings) in [(600, 1), (86_400, 0)] {
+        set(&mut evidence, 1, "process_start_time_seconds", [(NOW_SECONDS - uptime) as f64; 2]);
+        assert_eq!(found(&evidence).len(), findings);
+    }
+}
+
+#[test]
+fn an_unclean_stop_names_a_lack_of_memory() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, "quorate_unclean_start", [1.0; 2]);
+    set(&mut evidence, 2, "quorate_memory_oom_kills", [4.0; 2]);
+    assert_first(&evidence, "unclean-stop", "has killed 4 processes");
+}
+
+#[test]
+fn free_pages_need_no_compaction() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, metrics::DATABASE_BYTES, [9e8; 2]);
+    set(&mut evidence, 2, metrics::IN_USE_BYTES, [1e8; 2]);
+    assert_first(&evidence, "quota-nearly-full", "free pages");
+    assert!(!first(&evidence).1.contains("compaction"));
+}
