@@ -260,6 +260,35 @@ async fn a_member_without_a_quorum_responds_only_to_the_doctor() {
     }
 }
 
+/// After a handshake, a client would send its writes, and they would be applied long after it has given up.
+#[tokio::test]
+async fn a_member_without_a_quorum_completes_no_tls_handshake() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), Some(testkit::certificates::TestCa::new()));
+    cluster.put(0, "key", "value").await;
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    let is_running = async || testkit::wait::ensure(cluster.log(0).contains("pre-candidate"), "Raft does not run");
+    until(is_running, || cluster.log(0)).await;
+    let config = cluster.tls.as_ref().unwrap().client(Some("member"));
+    let handshake = async |protocols: &[&str]| {
+        let mut config = config.clone();
+        config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        let socket = tokio::net::TcpStream::connect(("127.0.0.1", cluster.specs[0].client_port))
+            .await
+            .unwrap();
+        let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+        connector.connect("127.0.0.1".try_into().unwrap(), socket).await.map(drop)
+    };
+    assert!(
+        tokio::time::timeout(std::time::Duration::from_secs(1), handshake(&["http/1.1"]))
+            .await
+            .is_err()
+    );
+    let as_doctor = tokio::time::timeout(WAIT_TIMEOUT, handshake(&["http/1.1", api::STARTING_MARK])).await;
+    as_doctor.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_report_has_the_errors_of_handlers_and_of_the_transport() {
     let dir = tempfile::tempdir().unwrap();

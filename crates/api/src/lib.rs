@@ -22,6 +22,9 @@ pub use nested::Nested;
 
 /// What `/version`, `Status` and the logs report.
 pub const SERVER_VERSION: &str = "3.7.4";
+
+/// As the query of a request, and over TLS also as an ALPN protocol, it gets a response from a member that is not ready.
+pub const STARTING_MARK: &str = "starting=true";
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 

@@ -118,12 +118,13 @@ impl TlsConnector {
     }
 
     /// Like [`TlsConnector::new`], with another ALPN protocol, such as `http/1.1`.
+    /// `protocol` may list several, with commas.
     pub fn with_alpn(
         protocol: &str,
         mut config: tokio_rustls::rustls::ClientConfig,
         server_name: Option<tokio_rustls::rustls::pki_types::ServerName<'static>>,
     ) -> TlsConnector {
-        config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
+        config.alpn_protocols = protocol.split(',').map(|name| name.as_bytes().to_vec()).collect();
         TlsConnector {
             tls: std::sync::Arc::new(config).into(),
             server_name,

@@ -92,7 +92,14 @@ impl<'e> Member<'e> {
         let is_own = |probe: &&Probe| probe.other_cluster(evidence).is_none();
         let with_id = |probe: &&Probe| probe.member_id() == Some(id);
         let probes: Vec<_> = evidence.probes.iter().filter(is_own).filter(with_id).collect();
-        let is_stray = advertised.clone().any(|probe| !is_own(&probe) && with_id(&probe));
+        // A member that has never joined advertises no URL.
+        let is_unlisted = info.is_some_and(|info| info.client_urls.is_empty()) && probes.is_empty();
+        let may_be_its = |probe: &&Probe| is_unlisted || probe.advertised_by.as_deref() == Some(id);
+        let is_stray = evidence
+            .probes
+            .iter()
+            .filter(may_be_its)
+            .any(|probe| !is_own(&probe) && with_id(&probe));
         let is_refused = |probe: &Probe| probe.member_id().is_none() && probe.failure().contains("connection refused");
         let reads = evidence.probes.iter().filter(is_own).filter_map(|probe| {
             let read = probe.reads.last()?;
@@ -107,7 +114,8 @@ impl<'e> Member<'e> {
             |info| info.is_learner,
         );
         Member {
-            id: printable(id),
+            // Commands in the advice contain it.
+            id: if id.chars().all(|c| c.is_ascii_hexdigit()) { id } else { "ID" }.to_owned(),
             name: printable(info.map(|info| &*info.name).filter(|name| !name.is_empty()).unwrap_or(id)),
             is_learner,
             info,
@@ -268,16 +276,17 @@ impl<'e> Member<'e> {
         link.error.split(": https://docs.rs/").next().filter(|error| !error.is_empty())
     }
 
-    /// The last handshake that its `client` or `peer` listener has rejected, within the last 10 s.
+    /// The handshakes that its `client` or `peer` listener currently rejects, by their error.
+    pub fn rejected_handshakes(&self, listener: &str) -> impl Iterator<Item = &'e Failure> {
+        let failures = self.report().into_iter().flat_map(|report| &report.failures);
+        failures.filter(move |it| it.method.strip_suffix("-connection") == Some(listener))
+    }
+
+    /// The last of them, if it was within 30 s.
     pub fn rejected_handshake(&self, listener: &str) -> Option<&'e Failure> {
-        let failures = self
-            .report()?
-            .failures
-            .iter()
-            .filter(|it| it.method.strip_suffix("-connection") == Some(listener));
-        failures
-            .filter(|failure| failure.age_ms < 10_000)
-            .min_by_key(|failure| failure.age_ms)
+        self.rejected_handshakes(listener)
+            .filter(|it| it.age_ms < 30_000)
+            .min_by_key(|it| it.age_ms)
     }
 
     /// The change per second during the examination.
@@ -367,7 +376,14 @@ impl<'e> Cluster<'e> {
             return State::Heard;
         }
         if member.info.is_some_and(|info| info.client_urls.is_empty()) {
-            return State::NeverStarted;
+            // Members that have never had a quorum cannot know whether the others have formed one.
+            let is_absent =
+                |other: &&Member<'e>| other.dial_error(member).is_none_or(|error| error.contains("refused"));
+            return if self.has_formed() || observers.iter().all(is_absent) {
+                State::NeverStarted
+            } else {
+                State::Unknown
+            };
         }
         // A leader with a quorum hears from every member that is up. Without one, we may be the ones who are cut off.
         let is_witness =

@@ -75,7 +75,7 @@ pub struct Probe {
     pub is_proxy: bool,
     /// If it did not respond in time: whether its port accepts a TCP connection.
     pub accepts_connections: Option<bool>,
-    /// The keys and the client addresses with the most traffic during the examination.
+    /// The keys and the client addresses with the most traffic right after the examination.
     pub busiest_keys: Vec<TrafficRow>,
     pub busiest_clients: Vec<TrafficRow>,
     /// The duration of those samples.
@@ -152,8 +152,6 @@ impl Probe {
         self.report.take_if(|report| Some(&report.id) != owner.as_ref());
         (self.clock_offset_ms, self.certificate_expiry_seconds) = (None, None);
         self.flags.clear();
-        self.busiest_keys.clear();
-        self.busiest_clients.clear();
         self.response_times_us.clear();
     }
 }

@@ -7,12 +7,10 @@ use crate::rules::{missing_proof, names, zone_summary};
 
 /// The findings with which a member that serves a read still does not count as working.
 const DISABLING: [&str; 4] = ["hung-disk", "member-quarantined", "members-differ", "member-unfit"];
-const FAILING: [&str; 11] = [
+const FAILING: [&str; 9] = [
     "member-down",
     "member-in-other-cluster",
     "member-partitioned",
-    "member-unresponsive",
-    "client-handshakes-fail",
     "member-quarantined",
     "hung-disk",
     "reads-fail",
@@ -117,6 +115,10 @@ impl<'d, 'e> Headline<'d, 'e> {
             return format!("Requests fail at {failing}.");
         } else if self.has("watch-ahead") {
             return format!("Watches miss events at {}.", self.members_with(&["watch-ahead"]));
+        } else if self.has("client-url-local") {
+            "Clients that sync their endpoints fail."
+        } else if self.has("client-handshakes-fail") {
+            return format!("Some connections fail at {}.", self.members_with(&["client-handshakes-fail"]));
         } else if !slow.is_empty() {
             return format!("Requests are slow at {slow}.");
         } else if self.has("descriptors-nearly-used") && self.cluster.serves_reads() {

@@ -76,6 +76,15 @@ pub struct Diagnosis {
     pub unchecked: Vec<String>,
 }
 
+impl Diagnosis {
+    /// Whether a finding would name a key or a client if the evidence had traffic samples.
+    pub fn needs_traffic(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| matches!(finding.id, "heavy-load" | "quota-full" | "quota-nearly-full"))
+    }
+}
+
 pub fn diagnose(evidence: &Evidence) -> Diagnosis {
     let cluster = Cluster::new(evidence);
     let findings = rules::run(&cluster);
@@ -130,7 +139,10 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             .quorate_version()
             .map(|version| compat::strconv::printable(&version).to_string()),
         lag: leader.and_then(|leader| Some((leader.last(metrics::COMMITTED)? - member.last(metrics::APPLIED)?) as u64)),
-        round_trip_ms: leader.and_then(|leader| leader.round_trip_to(member)).map(|seconds| seconds * 1e3),
+        round_trip_ms: leader
+            .filter(|_| member.is_up())
+            .and_then(|leader| leader.round_trip_to(member))
+            .map(|seconds| seconds * 1e3),
         database_bytes,
         quota_bytes,
     }

@@ -1,18 +1,34 @@
 //! What a client port does until the member serves clients: it responds to the doctor, and lets all else wait.
 //!
-//! Clients must see no difference from etcd, which leaves their connections in the backlog. A gRPC client would send calls
-//! to a member that completes the HTTP/2 handshake, and a script may take any HTTP response for readiness.
+//! etcd leaves such connections in the backlog, so ours wait before their first byte is read. After a TLS handshake, a client
+//! would send writes, give up, and have them applied much later. A health check could take it for readiness.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
+use net::accept::Incoming;
 use tokio::sync::watch;
 
 use crate::{Body, BoxFuture, ListenerKind, Peer, Site};
 
 /// Nothing reads a waiting connection, so one whose client has given up would stay open. This is gRPC's longest attempt.
 const MAX_WAIT: Duration = Duration::from_secs(120);
+
+/// A client sends its first bytes right after it has connected, though perhaps in several packets.
+const PEEKS: usize = 20;
+const PEEK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Completes when the member is ready, or the connection has turned out to be the doctor's.
+pub(crate) async fn hold(incoming: &Incoming, is_ready: watch::Receiver<bool>) {
+    for _ in 0..PEEKS {
+        if *is_ready.borrow() || incoming.has_sent(api::STARTING_MARK) {
+            return;
+        }
+        let _ = tokio::time::timeout(PEEK_INTERVAL, wait(is_ready.clone())).await;
+    }
+    wait(is_ready).await;
+}
 
 /// Completes when the member is ready.
 pub(crate) async fn wait(mut is_ready: watch::Receiver<bool>) {
@@ -41,7 +57,8 @@ pub(crate) struct StartingSite {
 impl Site for StartingSite {
     fn handle(self: Arc<Self>, kind: ListenerKind, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>> {
         let uri = request.uri();
-        let is_early = uri.query() == Some("starting=true") && matches!(uri.path(), "/" | "/metrics" | "/diagnostics");
+        let is_early =
+            uri.query() == Some(api::STARTING_MARK) && matches!(uri.path(), "/" | "/metrics" | "/diagnostics");
         Box::pin(async move {
             if !is_early {
                 wait(self.is_ready.clone()).await;

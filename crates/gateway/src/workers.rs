@@ -174,6 +174,12 @@ async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: wa
         mut listener_config,
         is_ready,
     } = connection;
+    if let Some(is_ready) = &is_ready {
+        tokio::select! {
+            () = starting::hold(&incoming, is_ready.clone()) => {}
+            () = starting::abandoned(Some(is_ready.clone()), shutdown.clone()) => return Ok(()),
+        }
+    }
     let Some(established) = incoming.handshake(&listener_config.admission, &mut shutdown).await else {
         return Ok(());
     };

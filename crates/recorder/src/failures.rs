@@ -77,8 +77,11 @@ impl Failures {
 pub(crate) fn redact(failure: &mut Failure) {
     failure.key.clear();
     failure.address.clear();
-    // Other errors can name a prefix, a user or a host.
-    if !Error::ALL.iter().any(|error| error.message() == failure.error) {
+    if failure.method.ends_with("-connection") {
+        // A handshake's error has its names and addresses in quotes.
+        failure.error = Vec::from_iter(failure.error.split('"').step_by(2)).join("...");
+    } else if !Error::ALL.iter().any(|error| error.message() == failure.error) {
+        // Other errors can name a prefix or a user.
         failure.error = "see its log".to_owned();
     }
 }
@@ -120,8 +123,11 @@ mod tests {
         let failures = Failures::default();
         add(&failures, 0, Error::RequestTooLarge.message());
         add(&failures, 0, "prefix /secret is full");
+        add(&failures, 0, r#"tls: "10.0.0.1" does not match any of DNSNames ["secret"]"#);
         let mut report = failures.report(Duration::ZERO);
+        report[2].method = "peer-connection".to_owned();
         report.iter_mut().for_each(redact);
+        assert_eq!(report[2].error, "tls: ... does not match any of DNSNames [...]");
         let text = format!("{report:?}");
         assert!(
             text.contains("too large") && !text.contains("secret") && !text.contains("10.0"),

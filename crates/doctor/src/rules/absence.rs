@@ -17,10 +17,9 @@ const EXIT_NOTICED_MS: u64 = 5000;
 fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static str) {
     let of_peers = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
     let own = fault(member.errors.iter().map(String::as_str));
-    let is_specific = |fault: &&Fault| fault.is_running || fault.is_about_names();
+    let is_specific = |fault: &&Fault| fault.has_response || fault.is_about_names();
     if let Some(fault) = of_peers.filter(is_specific) {
-        let runs = if fault.is_running { "It is running. " } else { "" };
-        return (format!("{runs}{}", fault.meaning), fault.advice(Port::Peer));
+        return (fault.meaning.to_owned(), fault.advice(Port::Peer));
     }
     // A process that exits during the examination also closes connections.
     let has_exited =
@@ -66,6 +65,14 @@ fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> 
 }
 
 const STALLED: &str = "Check the process with `top`: its state, its share of the CPU, and swapping. Then read its log.";
+
+/// What to check, if the connections to a member that does not respond fail for a reason that is not its absence.
+pub(super) fn obstacle(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<(String, &'static str)> {
+    let fault = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
+    fault
+        .filter(|it| it.has_response || it.is_about_names())
+        .map(|_| why_absent(cluster, member))
+}
 
 /// A sentence about one absent member, for a finding about the quorum.
 pub(super) fn reason(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
@@ -168,10 +175,15 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
             State::NeverStarted => (
                 "member-never-started",
                 format!(
-                    "It was added with the peer URL {urls}, and has never joined{errors}.{}",
+                    "It was added with the peer URL {urls}, and has never joined{errors}.{}{}",
                     peer_fault(cluster.responding(), member)
                         .map(|it| format!(" {}", it.meaning))
-                        .unwrap_or_default()
+                        .unwrap_or_default(),
+                    if member.is_learner {
+                        " As a learner, it can keep another member from joining."
+                    } else {
+                        ""
+                    }
                 ),
                 match cluster.serves_reads() {
                     true => format!(
@@ -225,7 +237,8 @@ pub(super) fn unresponsive(cluster: &Cluster<'_>) -> Vec<Finding> {
         let (evidence, advice) = match cluster.serves_reads() && member.state == State::Heard {
             true => (
                 "It takes part in Raft, and its client port accepts connections, but it responds to none. It has no free \
-                 file descriptors, gets too little CPU, or is still catching up after a start.",
+                 file descriptors, gets too little CPU, or is still catching up after a start. Or the path from this host \
+                 loses large packets.",
                 "Count its connections with `ss -tn`, check its CPU with `top`, and read its log.",
             ),
             false => (

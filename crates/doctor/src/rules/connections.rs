@@ -13,8 +13,8 @@ pub(super) struct Fault {
     pub meaning: &'static str,
     /// For the client port, and for the peer port.
     advice: [&'static str; 2],
-    /// The other side has responded, so its process runs.
-    pub is_running: bool,
+    /// The other side has responded: the member, or a proxy in front of it.
+    pub has_response: bool,
 }
 
 impl Fault {
@@ -46,19 +46,19 @@ const fn refusal(phrases: &'static [&'static str], meaning: &'static str, advice
         phrases,
         meaning,
         advice,
-        is_running: true,
+        has_response: true,
     }
 }
 
 const fn silence(phrases: &'static [&'static str], meaning: &'static str, advice: [&'static str; 2]) -> Fault {
     Fault {
-        is_running: false,
+        has_response: false,
         ..refusal(phrases, meaning, advice)
     }
 }
 
 /// The most telling first.
-static FAULTS: [Fault; 18] = [
+static FAULTS: [Fault; 19] = [
     refusal(
         &["cluster id mismatch"],
         "The members have different cluster IDs: one began with another --initial-cluster or token, or has other data.",
@@ -75,17 +75,18 @@ static FAULTS: [Fault; 18] = [
         ["Check the clocks, and renew the certificate. With kubeadm, see `kubeadm certs check-expiration`."; 2],
     ),
     refusal(
-        &[
-            "is valid for",
-            "not valid for",
-            "ip sans",
-            "does not match any",
-            "common name field",
-        ],
+        &["does not match any"],
+        "TLS handshakes fail: a member connects from an address that its peer certificate does not name, as with NAT or \
+         several interfaces.",
+        ["Add that address to the certificate, or correct the route. The log names it under \"rejected connection\".";
+            2],
+    ),
+    refusal(
+        &["is valid for", "not valid for", "ip sans", "common name field"],
         "TLS handshakes fail: a certificate's subject alternative names lack the host's name or address.",
         [
             "Reissue the member's --cert-file with that name, or connect to a name that it has.",
-            "Reissue the --peer-cert-file with the host of the peer URL and the address from which it connects.",
+            "Reissue the --peer-cert-file with the host of that member's peer URL.",
         ],
     ),
     refusal(
@@ -132,7 +133,7 @@ static FAULTS: [Fault; 18] = [
         &["look like a tls handshake", "invalidcontenttype", "invalid http version"],
         "One side uses TLS, and the other plaintext.",
         [
-            "Compare the scheme of the client's endpoint with --listen-client-urls.",
+            "Compare the scheme of the client's endpoint with --listen-client-urls or --listen-metrics-urls.",
             "Compare the scheme in `etcdctl member list` with --listen-peer-urls. `etcdctl member update` changes the former.",
         ],
     ),
@@ -184,7 +185,8 @@ static FAULTS: [Fault; 18] = [
     ),
     refusal(
         &["eof", "reset by peer", "connection was closed", "connection closed"],
-        "The other side closes the connection, as a TLS port does for plaintext or a rejected certificate.",
+        "The other side closes the connection: a TLS port that gets plaintext or rejects a certificate, or a proxy whose \
+         member is down.",
         ["Check the URL's scheme, and search the member's log for \"rejected connection\"."; 2],
     ),
     silence(

@@ -48,7 +48,7 @@ const ERRORS: [(&str, Counts, &str, &str); 14] = [
     (
         "permission denied",
         Counts::IfRepeated,
-        "The client's user lacks a role that permits it.",
+        "The client's user, or its certificate's common name, is no user or lacks a role that permits it.",
         "Compare `etcdctl user get USER --detail` with what that client does. Compactions need the role root.",
     ),
     (
@@ -136,8 +136,9 @@ fn meaning(code: &str, method: &str) -> Option<&'static str> {
     })
 }
 
-/// The evidence if many requests failed during the examination, with the method that failed most.
-fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'e str)> {
+/// The evidence if many requests failed during the examination, with the method that failed most, and whether that error is
+/// the client's own.
+fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'e str, bool)> {
     let (first, last) = member.window()?;
     // Of the doctor's two reads, a refused one is not recorded.
     let served = |probe: &Probe| probe.reads.iter().filter(|read| read.revision > 0).count();
@@ -174,11 +175,19 @@ fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'
         meaning(code, method)?
     );
     let is_failing = (count >= MIN_FAILURES || has_failed_before) && count >= FAILING_SHARE * total;
-    is_failing.then_some((evidence, method))
+    let is_own = [
+        "InvalidArgument",
+        "Unauthenticated",
+        "PermissionDenied",
+        "OutOfRange",
+        "NotFound",
+        "FailedPrecondition",
+    ];
+    is_failing.then_some((evidence, method, is_own.contains(&code)))
 }
 
 /// Whether the failures have gone on for a while, at most `pause_ms` apart on average, and the next is not overdue.
-fn recurs(failure: &Failure, pause_ms: u64) -> bool {
+pub(super) fn recurs(failure: &Failure, pause_ms: u64) -> bool {
     let lasted = failure.first_age_ms.saturating_sub(failure.age_ms);
     let pause = lasted / failure.count.saturating_sub(1).max(1);
     failure.count as f64 >= MIN_FAILURES
@@ -194,7 +203,9 @@ fn concerns_clients(failure: &Failure) -> bool {
         "Range" => !["", "compact_rev_key", quotas::KEY].contains(&&*failure.key),
         "Compact" => failure.error.contains("permission") || failure.error.contains("user name"),
         "RangeStream" | "Put" | "DeleteRange" | "Txn" | "Watch" | "LeaseGrant" | "LeaseKeepAlive" => true,
-        "Authenticate" | "Lock" | "Campaign" => true,
+        // The doctor tries to log in at every endpoint.
+        "Authenticate" => !failure.error.contains("for learner"),
+        "Lock" | "Campaign" => true,
         _ => failure.error == "too_many_pings",
     }
 }
@@ -233,19 +244,31 @@ pub(super) fn requests(cluster: &Cluster<'_>) -> Vec<Finding> {
     };
     let at = |member| {
         let (counted, failures) = (counted(cluster, member), failures(member).filter(|it| concerns_clients(it)));
-        let is_counted = |failure: &&Failure| {
-            failure.age_ms <= JUST_NOW_MS && counted.as_ref().is_some_and(|(_, method)| failure.method == *method)
-        };
         let most = |failure: &&Failure| failure.count;
-        let failure = failures.clone().filter(is_counted).max_by_key(most);
-        let failure = failure.or_else(|| failures.filter(lasts).max_by_key(most));
-        let counted = counted.map(|(evidence, _)| evidence);
-        let (evidence, advice) = match failure.and_then(|failure| Some((failure, known(failure)?))) {
-            Some((failure, (.., cause, advice))) => (format!("{} {cause}", describe(failure)), (*advice).to_owned()),
-            None => (
-                counted? + &failure.map(|failure| format!(" {}", describe(failure))).unwrap_or_default(),
-                format!("{FIX_CAUSES} read the errors in the clients' logs and the member's."),
-            ),
+        let failure = match &counted {
+            Some((_, method, is_own)) => {
+                let is_oversized = |failure: &Failure| failure.error.contains("larger than max");
+                let is_alike = |failure: &Failure| known(failure).is_some() == *is_own || is_oversized(failure);
+                let current = failures.filter(|it| it.age_ms <= JUST_NOW_MS && it.method == *method && is_alike(it));
+                current.max_by_key(most)
+            }
+            None => failures.filter(lasts).max_by_key(most),
+        };
+        let (evidence, advice) = match (failure, failure.and_then(known)) {
+            (Some(failure), Some((.., cause, advice))) => {
+                (format!("{} {cause}", describe(failure)), (*advice).to_owned())
+            }
+            _ => {
+                let (evidence, _, is_own) = counted?;
+                let advice = match is_own {
+                    true => "Find the client that gets this error in the clients' logs.".to_owned(),
+                    false => format!("{FIX_CAUSES} read the errors in the clients' logs and the member's."),
+                };
+                (
+                    evidence + &failure.map(|failure| format!(" {}", describe(failure))).unwrap_or_default(),
+                    advice,
+                )
+            }
         };
         Some(warning("requests-fail", member, &evidence, &advice))
     };

@@ -7,12 +7,12 @@ use api::pb::quorate::TrafficRow;
 use super::host::FSYNC;
 use super::{LARGE_PING, finding, symptoms, warning};
 use crate::cluster::{Cluster, Member};
-use crate::metrics::label;
+use crate::metrics::{APPLIED, COMMITTED, label};
 use crate::render::size;
 use crate::{Finding, Probe, Severity};
 
 const MESSAGES: &str = "grpc_server_msg_received_total";
-/// Per second and member. A large Kubernetes cluster stays below each.
+/// Per second and member. A large cluster can exceed them, so load is a finding only with a delay.
 const HEAVY_REQUESTS: f64 = 1000.0;
 const HEAVY_WATCH_RESPONSES: f64 = 5000.0;
 const HEAVY_BYTES: f64 = 10e6;
@@ -107,7 +107,13 @@ fn heavy_load(member: &Member<'_>) -> Option<(f64, Finding)> {
         false => |row| row.reads.saturating_add(row.writes).saturating_add(row.lease_grants),
     };
     let named = |words: &str, rows: fn(&Probe) -> &[TrafficRow]| {
+        let all = if received.max(sent) >= HEAVY_BYTES {
+            received + sent
+        } else {
+            requests
+        };
         let top = member.probes.iter().find_map(|probe| dominant(probe, rows(probe), weight));
+        let top = top.filter(|(_, rate)| *rate >= DOMINANT_SHARE * all / 2.0);
         top.map(|(name, _)| format!(" {words} {name}.")).unwrap_or_default()
     };
     let evidence = format!(
@@ -142,10 +148,15 @@ fn network(cluster: &Cluster<'_>) -> Option<Finding> {
             FSYNC,
             "etcd_disk_backend_commit_duration_seconds",
             "etcd_server_apply_duration_seconds",
+            "etcd_server_range_duration_seconds",
         ];
         let mut pings = member.probes.iter().flat_map(|probe| &probe.response_times_us).peekable();
         stages.iter().all(|name| delayed(member, name).is_some_and(|(slow, _)| slow == 0.0))
             && member.change(&format!("{FSYNC}_count")) > Some(0.0)
+            && member
+                .window()
+                .is_some_and(|(first, last)| last.sum(APPLIED) >= first.sum(COMMITTED))
+            && member.rate(&format!("{MESSAGES} grpc_method=Authenticate")) < HEAVY_LOGINS
             && pings.peek().is_some()
             && pings.all(|us| (*us as f64) < 2.0 * DELAYED_SECONDS * 1e6)
     };

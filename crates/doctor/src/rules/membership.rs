@@ -20,7 +20,13 @@ fn why_unreachable(cluster: &Cluster<'_>) -> (&'static str, &'static str) {
     let errors = probes.iter().filter_map(|probe| probe.errors.get("Status").map(String::as_str));
     let accepts = |answer| probes.iter().any(|probe| probe.accepts_connections == Some(answer));
     match fault(errors) {
-        Some(fault) if fault.is_running || !accepts(true) => (fault.meaning, fault.advice(Port::Client)),
+        Some(fault) if fault.has_response || !accepts(true) => (fault.meaning, fault.advice(Port::Client)),
+        _ if probes.iter().filter(|probe| probe.accepts_connections == Some(true)).count() > 1 => (
+            "Several members accept connections and respond to none, as etcd does until it has reached a quorum. So they \
+             probably cannot reach each other's peer port: because of a firewall, DNS, peer certificates or wrong peer URLs.",
+            "Search their logs for \"peer\", and try `curl -v PEER-URL/version` between their hosts. Their \
+             --listen-metrics-urls also work as --endpoints.",
+        ),
         _ if accepts(true) => (
             "The port accepts connections, so a process exists. etcd responds there only once it has reached a quorum of its \
              peers. Otherwise the process is frozen, still opens its data, or has no free file descriptors.",
@@ -51,17 +57,22 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     let (up, needed) = (cluster.voters().count() - absent.len() - unknown.len(), cluster.quorum());
     let fails = !cluster.has_leader() || cluster.responding().any(|member| member.read_error().is_some());
     if !unknown.is_empty() && up + unknown.len() >= needed && (up < needed || !fails) {
-        let evidence = format!(
-            "The members that respond have no quorum. There is no response from {}: either they are down, or this host is \
-             cut off from them.{}",
-            names(unknown.iter().copied()),
-            unknown
-                .iter()
-                .find_map(|member| absence::reason(cluster, member))
-                .unwrap_or_default()
-        );
-        let advice = "Run `etcdctl doctor` on one of their hosts, and check the network between the hosts. Recover nothing \
-                      while they may be running: that would create a second cluster.";
+        let absent = names(unknown.iter().copied());
+        let (reason, check) = match unknown.iter().find_map(|member| absence::obstacle(cluster, member)) {
+            Some((meaning, check)) => (format!("They cannot connect to {absent}. {meaning}"), check),
+            None => (
+                format!(
+                    "There is no response from {absent}: either they are down, or this host is cut off from them.{}",
+                    unknown
+                        .iter()
+                        .find_map(|member| absence::reason(cluster, member))
+                        .unwrap_or_default()
+                ),
+                "Run `etcdctl doctor` on one of their hosts, and check the network between the hosts.",
+            ),
+        };
+        let evidence = format!("The members that respond have no quorum. {reason}");
+        let advice = &format!("{check} Recover nothing while they may be running: that would create a second cluster.");
         return Vec::from_iter(
             fails.then(|| finding("quorum-unreachable", Severity::Critical, None, &evidence, advice)),
         );

@@ -71,6 +71,7 @@ const RULES: &[Rule] = &[
     symptoms::writes,
     symptoms::reads,
     errors::requests,
+    settings::local_client_urls,
     proof::unreached,
     storage::backup,
     audit::gaps,
@@ -85,6 +86,7 @@ const RULES: &[Rule] = &[
     quotas::covering_kubernetes,
     settings::unequal_flags,
     settings::unequal_versions,
+    settings::version_above_limit,
     membership::foreign_endpoints,
     membership::waiting_learners,
     membership::even_count,
@@ -144,7 +146,10 @@ pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
         lines.push(format!("The hash of writes after revision {}, the last compaction.", hash.revision));
     }
     if cluster.evidence.members.is_empty() && !cluster.members.is_empty() {
-        lines.push("The member list, and so names and learners: give a client URL and valid credentials.".to_owned());
+        lines.push(
+            "The member list, and so names and learners: no client URL returned it in time, with these credentials."
+                .to_owned(),
+        );
     }
     let failed = cluster
         .evidence
@@ -195,7 +200,7 @@ fn gaps(member: &Member<'_>) -> Vec<String> {
         gaps.push("disk space, memory and CPU limits, packet loss, stalls after its first hour, causes of elections, rejected, peer and CA certificates, and which prefix or client is at fault. These need Quorate.".to_owned());
     } else if let Some(reason) = error("Report") {
         gaps.push(format!(
-            "key names and client addresses ({reason}). These need a client URL and the root role."
+            "key names and client addresses ({reason}). These need a member that serves clients, and the root role."
         ));
     }
     let is_unread =

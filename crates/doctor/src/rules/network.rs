@@ -36,7 +36,7 @@ pub(super) fn peer_fault<'c, 'e: 'c>(
         rejections.extend([member, other].into_iter().filter_map(|it| it.rejected_handshake("peer")));
     }
     let dialled = fault(errors.iter().copied())?;
-    let rejections = rejections.iter().map(|failure| &*failure.error).filter(|_| dialled.is_running);
+    let rejections = rejections.iter().map(|failure| &*failure.error).filter(|_| dialled.has_response);
     fault(errors.into_iter().chain(rejections))
 }
 
@@ -258,7 +258,7 @@ pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
             let cause = " No entry arrives, although heartbeats do: large packets are probably lost.";
             (cause.to_owned(), format!("the MTU between it and the leader with {LARGE_PING}"))
         };
-        let advice = format!("If it still lags in a minute, check {check}. Find heavy writers with `etcdctl top`.");
+        let advice = format!("Unless it catches up, check {check}. Find heavy writers with `etcdctl top`.");
         Some(warning("lagging-follower", member, &(behind + &cause), &advice))
     };
     cluster

@@ -86,7 +86,7 @@ fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static
         .map(|bytes| format!(" Its memory limit is {}.", size(bytes)))
         .unwrap_or_default();
     match member.last("quorate_memory_oom_kills") {
-        Some(kills) if kills > 0.0 => (
+        Some(kills) if kills > 0.0 && !limit.is_empty() && member.last("quorate_unclean_start") > Some(0.0) => (
             format!(" The kernel has killed {kills} processes in its cgroup for lack of memory.{limit}"),
             "Raise the limit: resources.limits.memory, or MemoryMax. Look for large reads with `etcdctl top`.",
         ),

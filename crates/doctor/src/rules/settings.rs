@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::connections::{Port, fault};
-use super::{finding, names};
+use api::pb::quorate::Failure;
+
+use super::connections::{Port, fault, is_local};
+use super::{finding, names, warning};
 use crate::cluster::{Cluster, Member};
 use crate::evidence::SHARED_FLAGS;
 use crate::metrics::QUOTA_BYTES;
 use crate::render::time;
-use crate::{Finding, Severity};
+use crate::{Finding, Probe, Severity};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// cert-manager renews a 90-day certificate with 30 days left.
@@ -73,7 +75,12 @@ pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
         let when = match (member.last(&series("streak_seconds"))?, member.change(&series("total"))) {
             (streak, _) if streak >= LASTING_REJECTION_SECONDS => format!("for {}", time(streak)),
             (_, Some(count)) if count >= MIN_REJECTIONS => format!("{count} times just now"),
-            _ => return None,
+            _ => {
+                let is_lasting =
+                    |it: &&Failure| it.error.contains("certificate") && super::errors::recurs(it, u64::MAX);
+                let failure = member.rejected_handshakes(listener).find(is_lasting)?;
+                format!("{} times in {}", failure.count, time(failure.first_age_ms as f64 / 1e3))
+            }
         };
         let weight = |reason: &str| {
             let selector = format!("{} reason={reason}", series("total"));
@@ -91,15 +98,19 @@ pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
             Some(format!(" {} reports: {error}.", other.name))
         });
         let rejected = member.rejected_handshake(listener);
-        let last = rejected.filter(|it| !it.address.is_empty());
-        let last = last.map(|it| format!(" The last was from {}: {}.", it.address, it.error));
+        let last = rejected.map(|it| format!(" The last{}: {}.", super::clients::origin("", &it.address), it.error));
+        let found = fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref()));
         let evidence = format!(
-            "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}",
+            "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}{}",
             last.unwrap_or_default(),
-            dialled.as_deref().unwrap_or_default()
+            dialled.as_deref().unwrap_or_default(),
+            found
+                .and_then(|it| it.meaning.split_once(": "))
+                .map(|(_, why)| format!(" So {why}"))
+                .unwrap_or_default()
         );
         let port = if listener == "peer" { Port::Peer } else { Port::Client };
-        let advice = match fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref())) {
+        let advice = match found {
             // Only the client knows what it disliked.
             _ if port == Port::Client
                 && rejected.is_some_and(|it| it.error == "remote error: tls: bad certificate") =>
@@ -195,4 +206,42 @@ pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
         )
     };
     Vec::from_iter(outlier(cluster, version).map(describe))
+}
+
+pub(super) fn version_above_limit(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let minor = |version: &str| version.strip_prefix("3.")?.parse::<u32>().ok();
+    let describe = |member: &Member<'_>| {
+        let version = member.scrapes().last()?.label("etcd_cluster_version", "cluster_version")?;
+        let limit = member.flag("max-cluster-version")?;
+        let evidence = format!("The cluster version is {version}, although its --max-cluster-version is {limit}.");
+        let advice =
+            "etcd of that version cannot replace a member. Remove the flag, or see `etcdctl downgrade --help`.";
+        (minor(version)? > minor(limit)?).then(|| warning("version-above-limit", member, &evidence, advice))
+    };
+    Vec::from_iter(cluster.responding().find_map(describe))
+}
+
+/// A client that syncs its endpoints takes them from the member list.
+pub(super) fn local_client_urls(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |member: &Member<'_>| {
+        let urls = &member
+            .info
+            .filter(|info| info.client_urls.iter().all(|url| is_local(url)))?
+            .client_urls;
+        let is_remote = |probe: &Probe| probe.endpoint.starts_with("http") && !is_local(&probe.endpoint);
+        let remote = member
+            .probes
+            .iter()
+            .find(|probe| is_remote(probe) && probe.status.is_some() && !probe.is_intermediary())?;
+        let evidence = format!(
+            "It serves clients at {}, but advertises {}. Clients that take their endpoints from the member list connect to \
+             their own host, and fail.",
+            remote.endpoint,
+            urls.first()?
+        );
+        let advice =
+            "Set its --advertise-client-urls to an address that clients reach, and restart one member at a time.";
+        Some(warning("client-url-local", member, &evidence, advice))
+    };
+    cluster.responding().filter_map(describe).collect()
 }

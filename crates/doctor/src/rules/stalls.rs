@@ -12,6 +12,8 @@ use crate::{Finding, Scrape};
 const APPLIES: &str = "etcd_server_apply_duration_seconds";
 /// Just under a bound of that histogram.
 const SLOW_APPLY_SECONDS: f64 = 0.8;
+/// A shorter defragmentation is routine.
+const SLOW_DEFRAG_SECONDS: f64 = 5.0;
 /// As far back as a recorder reaches. etcd's histograms have no dates, so they count only in a member's first hour.
 const PAST_SECONDS: f64 = 3600.0;
 
@@ -100,8 +102,11 @@ fn of_quorate(member: &Member<'_>) -> Option<Finding> {
     if let Some(evidence) = DISK_STAGES.iter().find_map(blocked) {
         return Some(warning("disk-stall", member, &evidence, DISK_ADVICE));
     }
-    let (_, when) = recorded(member, "apply", SLOW_APPLY_SECONDS)?;
-    Some(apply_stall(member, slowest_apply(member.scrapes().last()?, None)?, &when))
+    let (took, when) = recorded(member, "apply", SLOW_APPLY_SECONDS)?;
+    let (op, seconds) = slowest_apply(member.scrapes().last()?, None)?;
+    // The histogram covers the member's whole run, so its slowest entry may be an earlier one.
+    let is_dated = member.report()?.uptime_ms as f64 / 1e3 < PAST_SECONDS;
+    Some(apply_stall(member, if is_dated { (op, seconds) } else { ("batch", took) }, &when))
 }
 
 fn of_etcd(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Finding> {
@@ -112,7 +117,8 @@ fn of_etcd(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Finding> {
         let evidence = format!("A WAL fsync blocked for over {} {when}.", time(took));
         return Some(warning("disk-stall", member, &evidence, DISK_ADVICE));
     }
-    if let Some(took) = longest("etcd_disk_backend_defrag_duration_seconds") {
+    if let Some(took) = longest("etcd_disk_backend_defrag_duration_seconds").filter(|took| *took >= SLOW_DEFRAG_SECONDS)
+    {
         let evidence = format!("A defragmentation blocked all its requests for over {} {when}.", time(took));
         let advice = "Defragment one member at a time, when it is not the leader and clients can use another.";
         return Some(warning("apply-stall", member, &evidence, advice));

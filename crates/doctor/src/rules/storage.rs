@@ -179,8 +179,16 @@ fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -
             "The space is live data. Raise --quota-backend-bytes, or delete unneeded keys. After a deletion, run a compaction, then `etcdctl defrag --cluster`{disarm}."
         )
     } else {
+        let is_compacted =
+            member.last(COMPACT_REVISION) > Some(0.0) || cluster.evidence.probes.iter().any(|it| it.is_kubernetes);
+        let lasting = if is_compacted {
+            ""
+        } else {
+            " Nothing has ever compacted it, so also set --auto-compaction-retention."
+        };
         format!(
-            "To discard the history, run {steps}. If that is not enough, delete unneeded keys and repeat it, or raise --quota-backend-bytes."
+            "To discard the history, run {steps}.{lasting} If that is not enough, delete unneeded keys and repeat it, or raise \
+             --quota-backend-bytes."
         )
     }
 }

@@ -79,6 +79,33 @@ fn a_cluster_that_has_never_formed_needs_no_recovery() {
 }
 
 #[test]
+fn members_without_a_quorum_do_not_know_that_the_others_have_never_started() {
+    let mut evidence = healthy();
+    evidence.members.iter_mut().for_each(|member| member.client_urls.clear());
+    for id in [2, 3] {
+        kill(&mut evidence, id);
+        fail_link(&mut evidence, 1, id, "cluster ID mismatch");
+    }
+    fail_reads(&mut evidence, 1);
+    assert_first(&evidence, "quorum-unreachable", "different cluster IDs");
+}
+
+#[test]
+fn a_rare_error_hides_no_timeouts() {
+    let mut evidence = healthy();
+    let labels = r#"grpc_code="Unavailable",grpc_method="Txn",grpc_service="etcdserverpb.KV""#;
+    set(&mut evidence, 2, &format!("grpc_server_handled_total{{{labels}}}"), [0.0, 500.0]);
+    report(&mut evidence, 2).failures.push(Failure {
+        method: "Txn".to_owned(),
+        error: api::Error::TooManyOps.message().to_owned(),
+        count: 9,
+        first_age_ms: 60_000,
+        ..Failure::default()
+    });
+    assert_first(&evidence, "requests-fail", "500 of 500");
+}
+
+#[test]
 fn a_frozen_process_is_told_from_a_host_that_is_gone() {
     let mut evidence = healthy();
     evidence.probes[2]
@@ -219,6 +246,7 @@ fn an_unclean_stop_names_a_lack_of_memory() {
     let mut evidence = healthy();
     set(&mut evidence, 2, "quorate_unclean_start", [1.0; 2]);
     set(&mut evidence, 2, "quorate_memory_oom_kills", [4.0; 2]);
+    set(&mut evidence, 2, "quorate_memory_limit_bytes", [1e8; 2]);
     assert_first(&evidence, "unclean-stop", "has killed 4 processes");
 }
 
@@ -229,4 +257,38 @@ fn free_pages_need_no_compaction() {
     set(&mut evidence, 2, metrics::IN_USE_BYTES, [1e8; 2]);
     assert_first(&evidence, "quota-nearly-full", "free pages");
     assert!(!first(&evidence).1.contains("compaction"));
+}
+
+#[test]
+fn one_client_that_is_rejected_now_and_then_is_a_finding() {
+    let mut evidence = healthy();
+    set(
+        &mut evidence,
+        2,
+        r#"quorate_rejected_certificates_streak_seconds{listener="client"}"#,
+        [20.0; 2],
+    );
+    assert_eq!(found(&evidence), [""; 0]);
+    report(&mut evidence, 2).failures.push(Failure {
+        method: "client-connection".to_owned(),
+        error: "x509: certificate has expired or is not yet valid".to_owned(),
+        count: 5,
+        first_age_ms: 24_000,
+        age_ms: 4000,
+        ..Failure::default()
+    });
+    assert_first(&evidence, "client-certificates-rejected", "wrong clock");
+}
+
+#[test]
+fn a_loopback_client_url_is_wrong_only_for_a_member_that_serves_other_hosts() {
+    let mut evidence = healthy();
+    evidence.members[1].client_urls = vec!["http://localhost:2379".to_owned()];
+    evidence.probes[1].status = Some(Status {
+        id: "2".to_owned(),
+        ..Status::default()
+    });
+    assert_eq!(found(&evidence), ["client-url-local m2"]);
+    evidence.probes[1].endpoint = "http://127.0.0.1:2379".to_owned();
+    assert_eq!(found(&evidence), [""; 0]);
 }

@@ -339,6 +339,8 @@ fn names_cannot_control_the_terminal_or_enter_a_command() {
         "{diagnosis}"
     );
     assert!(diagnosis.findings[0].advice.contains("`etcdctl member replace 3 --peer-urls=URL`"));
+    evidence.members[2].id = "$(reboot)".to_owned();
+    assert!(diagnose(&evidence).findings.iter().all(|finding| !finding.advice.contains('$')));
 }
 
 #[test]

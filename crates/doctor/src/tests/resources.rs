@@ -160,3 +160,16 @@ fn details_have_only_what_a_member_reported() {
     assert!(leader.links.iter().map(|link| link.error.as_deref()).eq([None, Some("refused")]));
     assert_eq!((dead.uptime_seconds, dead.memory, dead.links.len()), (None, None, 0));
 }
+
+#[test]
+fn a_limit_below_the_cluster_version_allows_no_rollback() {
+    for (limit, findings) in [("", 0), ("3.6", 0), ("3.5", 1)] {
+        let mut evidence = healthy();
+        set(&mut evidence, 2, r#"etcd_cluster_version{cluster_version="3.6"}"#, [1.0; 2]);
+        report(&mut evidence, 2).flags.push(Flag {
+            name: "max-cluster-version".to_owned(),
+            value: limit.to_owned(),
+        });
+        assert_eq!(found(&evidence).len(), findings);
+    }
+}

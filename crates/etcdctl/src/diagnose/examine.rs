@@ -10,6 +10,7 @@ use api::pb::quorate::{
     MetricsRequest, ReportRequest, ReportResponse, SpaceRequest, SpaceResponse, TrafficRequest, TrafficRow,
 };
 use api::{ClusterId, Code, MemberId};
+use client::Client;
 use doctor::{Evidence, Probe, Scrape, Status};
 use futures_util::future::join_all;
 
@@ -17,8 +18,8 @@ use super::members::{Candidate, Connection, Members, NO_RESPONSE, or_by_http};
 use super::verify;
 
 /// The time between the two scrapes, whose difference shows the current activity.
-const WINDOW: Duration = Duration::from_secs(2);
-const SAMPLE: Duration = Duration::from_millis(1500);
+pub const WINDOW: Duration = Duration::from_secs(2);
+const SAMPLE: Duration = Duration::from_secs(1);
 /// The pause between pairs of pings. It does not divide a second, so the pings narrow down when the `Date` header
 /// changes.
 const PING_INTERVAL: Duration = Duration::from_millis(130);
@@ -36,27 +37,19 @@ fn unix_ms(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// How much an examination collects.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Depth {
-    OneScrape,
-    Window,
-    /// A traffic sample costs each request a lock, so the console's polls take none.
-    WindowAndTraffic,
-}
-
-pub async fn examine(members: &Members, depth: Depth) -> Evidence {
+/// A zero `window` takes one scrape.
+pub async fn examine(members: &Members, window: Duration) -> Evidence {
     // If a member stops meanwhile, the evidence from before and after is inconsistent, so collect it again.
     let is_interrupted = Cell::new(false);
-    let evidence = examine_once(members, depth, &is_interrupted).await;
+    let evidence = examine_once(members, window, &is_interrupted).await;
     if is_interrupted.get() {
-        examine_once(members, depth, &is_interrupted).await
+        examine_once(members, window, &is_interrupted).await
     } else {
         evidence
     }
 }
 
-async fn examine_once(members: &Members, depth: Depth, is_interrupted: &Cell<bool>) -> Evidence {
+async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
     let list = members.discover().await;
     let (time_ms, started) = (unix_ms(SystemTime::now()), Instant::now());
     let probe = async |candidate: &Candidate| {
@@ -75,7 +68,7 @@ async fn examine_once(members: &Members, depth: Depth, is_interrupted: &Cell<boo
                         Some(_) => BTreeMap::new(),
                     }
                 };
-                let (probe, responders) = tokio::join!(examination.run(depth), responders);
+                let (probe, responders) = tokio::join!(examination.run(window), responders);
                 Probe {
                     responders,
                     is_proxy: connection.is_proxy.get(),
@@ -114,6 +107,46 @@ async fn examine_once(members: &Members, depth: Depth, is_interrupted: &Cell<boo
     evidence
 }
 
+/// Whether it responds to trivial requests, but too slowly for the metrics, which would show why.
+pub fn is_overloaded(probe: &Probe) -> bool {
+    !probe.response_times_us.is_empty() && probe.errors.get("/metrics").is_some_and(|error| error == NO_RESPONSE)
+}
+
+/// Adds who causes the traffic. Sampling costs each request a lock, so it is only for findings that need it.
+pub async fn add_traffic(members: &Members, evidence: &mut Evidence) {
+    let endpoints = members.endpoints();
+    let sample = async |probe: &mut Probe| {
+        let is_member = probe.status.is_some() && probe.report.is_some() && !probe.is_intermediary();
+        let endpoint = endpoints.iter().find(|endpoint| endpoint.name == probe.endpoint && is_member)?;
+        let client = endpoint
+            .connection
+            .as_ref()
+            .ok()?
+            .client
+            .with_timeout(Some(members.timeout() + SAMPLE));
+        (probe.busiest_keys, probe.busiest_clients) =
+            tokio::join!(busiest(&client, "key"), busiest(&client, "address"));
+        probe.sample_ms = SAMPLE.as_millis() as u64;
+        Some(())
+    };
+    join_all(evidence.probes.iter_mut().map(sample)).await;
+}
+
+async fn busiest(client: &Client, by: &str) -> Vec<TrafficRow> {
+    let request = TrafficRequest {
+        by: by.to_owned(),
+        duration_ms: SAMPLE.as_millis() as u64,
+        ..TrafficRequest::default()
+    };
+    let mut rows = client.traffic(&request).await.map(|sample| sample.rows).unwrap_or_default();
+    rows.sort_by_key(|row| Reverse(row.reads + row.writes + row.lease_grants));
+    if let Some(rest) = rows.get_mut(MAX_BUSIEST..) {
+        rest.sort_by_key(|row| Reverse(row.request_bytes + row.response_bytes + row.watch_bytes));
+    }
+    rows.truncate(2 * MAX_BUSIEST);
+    rows
+}
+
 struct Examination<'c> {
     members: &'c Members,
     connection: &'c Connection,
@@ -124,25 +157,21 @@ struct Examination<'c> {
 }
 
 impl Examination<'_> {
-    async fn run(self, depth: Depth) -> Probe {
-        let window = if depth == Depth::OneScrape { Duration::ZERO } else { WINDOW };
+    async fn run(self, window: Duration) -> Probe {
         let mut probe = Probe::default();
         let start =
             async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_expiry()) };
-        let samples = async {
-            match depth {
-                Depth::WindowAndTraffic => tokio::join!(self.busiest("key"), self.busiest("address")),
-                Depth::OneScrape | Depth::Window => Default::default(),
-            }
-        };
-        let ((status, scrape, space, expiry), (keys, clients), ()) =
-            tokio::join!(start, samples, self.ping(&mut probe, self.started + window));
+        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.started + window));
         (probe.status, probe.certificate_expiry_seconds) = (status, expiry);
-        (probe.busiest_keys, probe.busiest_clients, probe.sample_ms) = (keys, clients, SAMPLE.as_millis() as u64);
         probe.scrapes.extend(scrape);
         probe.space.extend(space);
         if probe.member_id().is_some() {
-            tokio::time::sleep_until((self.started + window).into()).await;
+            // A slow first scrape must not leave the two without a difference.
+            let scraped = probe
+                .scrapes
+                .first()
+                .map_or(Duration::ZERO, |scrape| Duration::from_millis(scrape.at_ms));
+            tokio::time::sleep_until((self.started + window.max(scraped + window / 2)).into()).await;
             let end = async {
                 if !window.is_zero() {
                     let space = async { if self.is_grpc_silent() { None } else { self.space().await } };
@@ -173,23 +202,6 @@ impl Examination<'_> {
 
     fn is_grpc_silent(&self) -> bool {
         self.errors.borrow().get("Status").is_some_and(|error| error == NO_RESPONSE)
-    }
-
-    async fn busiest(&self, by: &str) -> Vec<TrafficRow> {
-        let request = TrafficRequest {
-            by: by.to_owned(),
-            duration_ms: SAMPLE.as_millis() as u64,
-            ..TrafficRequest::default()
-        };
-        // A longer wait would delay the verdict on a member that hangs.
-        let client = self.connection.client.with_timeout(Some(self.members.timeout().max(WINDOW)));
-        let mut rows = client.traffic(&request).await.map(|sample| sample.rows).unwrap_or_default();
-        rows.sort_by_key(|row| Reverse(row.reads + row.writes + row.lease_grants));
-        if let Some(rest) = rows.get_mut(MAX_BUSIEST..) {
-            rest.sort_by_key(|row| Reverse(row.request_bytes + row.response_bytes + row.watch_bytes));
-        }
-        rows.truncate(2 * MAX_BUSIEST);
-        rows
     }
 
     fn record_error<T>(&self, request: &str, result: Result<T, String>) -> Option<T> {

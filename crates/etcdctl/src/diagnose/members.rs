@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
-use api::{ClusterId, Code, Error, MemberId, Status};
+use api::{ClusterId, Code, Error, MemberId, STARTING_MARK, Status};
 use bytes::Bytes;
 use client::{Client, Connector as _, http1};
 use futures_util::future::{Either, join_all, select, select_ok};
@@ -117,10 +117,14 @@ pub async fn or_by_http<T>(
 impl Connection {
     /// The response to a GET, whatever its status.
     pub async fn get(&self, path: &str) -> Result<http::Response<Bytes>, String> {
-        // A member that serves no client yet responds only with this query. etcd ignores it.
-        let query = if path.contains('?') { "" } else { "?starting=true" };
+        // etcd ignores the query.
+        let target = if path.contains('?') {
+            path.to_owned()
+        } else {
+            format!("{path}?{STARTING_MARK}")
+        };
         let fetch = async {
-            let request = http::Request::get(format!("{path}{query}")).header("host", self.endpoint.authority());
+            let request = http::Request::get(target).header("host", self.endpoint.authority());
             let request = request.body(String::new()).map_err(|error| error.to_string())?;
             let response = self.http.send(request).await;
             let (head, body) = response
@@ -185,6 +189,16 @@ impl Members {
             known: RefCell::default(),
             hashes: RefCell::default(),
         })
+    }
+
+    /// The same members, for a second examination with four times the timeout.
+    pub fn patient(self) -> Members {
+        Members {
+            timeout: 4 * self.timeout,
+            connections: RefCell::default(),
+            login: RefCell::default(),
+            ..self
+        }
     }
 
     pub fn timeout(&self) -> Duration {
@@ -264,7 +278,7 @@ impl Members {
             return Ok(connection.clone());
         }
         let client = self.new_client(&endpoint)?;
-        let (http_dialler, target) = (self.dialler("http/1.1", &endpoint)?, endpoint.clone());
+        let (http_dialler, target) = (self.dialler(&format!("http/1.1,{STARTING_MARK}"), &endpoint)?, endpoint.clone());
         let connection = Rc::new(Connection {
             name: name.clone(),
             client,

@@ -20,8 +20,6 @@ use crate::settings::Settings;
 use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run};
 
-use examine::Depth;
-
 pub use members::Members;
 pub use top::TOP;
 
@@ -57,9 +55,16 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
     let evidence = match &from {
         Some(path) => read_bundle(Path::new(path))?,
         None => {
-            let members = Members::new(&context, settings)?;
-            let evidence = examine::examine(&members, Depth::WindowAndTraffic).await;
+            let mut members = Members::new(&context, settings)?;
+            let mut evidence = examine::examine(&members, examine::WINDOW).await;
+            if evidence.probes.iter().any(examine::is_overloaded) {
+                members = members.patient();
+                evidence = examine::examine(&members, examine::WINDOW).await;
+            }
             members.check_login()?;
+            if doctor::diagnose(&evidence).needs_traffic() {
+                examine::add_traffic(&members, &mut evidence).await;
+            }
             evidence
         }
     };
@@ -93,7 +98,7 @@ fn read_bundle(path: &Path) -> Result<Evidence, Exit> {
 
 impl console::Source for Members {
     async fn examine(&self, is_quick: bool) -> Evidence {
-        examine::examine(self, if is_quick { Depth::OneScrape } else { Depth::Window }).await
+        examine::examine(self, if is_quick { std::time::Duration::ZERO } else { examine::WINDOW }).await
     }
 
     async fn client(&self) -> Result<client::Client, String> {

@@ -12,9 +12,11 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::net::{RecvFlags, recv};
 use telemetry::log::{self, error_field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -111,6 +113,17 @@ pub struct Established {
 }
 
 impl Incoming {
+    /// Whether the bytes that have arrived so far contain `mark`. It consumes none.
+    pub fn has_sent(&self, mark: &str) -> bool {
+        let socket = match &self.socket {
+            Accepted::Tcp(socket, _) => socket.as_fd(),
+            Accepted::Unix(socket) => socket.as_fd(),
+        };
+        let mut head = [0; 4096];
+        let peeked = recv(socket, &mut head, RecvFlags::PEEK | RecvFlags::DONTWAIT).map_or(0, |(count, _)| count);
+        head[..peeked].windows(mark.len()).any(|part| part == mark.as_bytes())
+    }
+
     /// Returns the raw stream and its slot, without a handshake. Call this on the runtime that will serve the
     /// connection.
     ///
