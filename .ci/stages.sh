@@ -190,6 +190,12 @@ stage_mixed35() { mixed_tests "$go35"; }
 stage mixed37 default test "mixed clusters with etcd 3.7" "binaries go-tools etcd37" "offline" "python3 openssl"
 stage_mixed37() { mixed_tests "$go37"; }
 
+stage trial default test "from etcd 3.5 and 3.6 and back, with --max-cluster-version" "binaries go-tools etcd35 etcd36" "offline" "python3"
+stage_trial() {
+  timeout 400 tests/interop/trial "$bin" "$go35"
+  timeout 400 tests/interop/trial "$bin" "$go36"
+}
+
 stage golden default test "golden files of etcd 3.7.4" "binaries" "offline" "python3 openssl"
 stage_golden() {
   tests/golden/etcdctl "$bin"

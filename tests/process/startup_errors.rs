@@ -141,7 +141,8 @@ fn startup_errors_match_etcd() {
             SECTIONS.contains(&section) || STATEFUL_SECTIONS.contains(&section),
             "an unclassified section: {section}"
         );
-        if !SECTIONS.contains(&section) {
+        // Unlike etcd 3.7, Quorate accepts the flags of 3.5 and 3.6.
+        if !SECTIONS.contains(&section) || step["argv"][1] == "--experimental-initial-corrupt-check" {
             continue;
         }
         replayed += 1;

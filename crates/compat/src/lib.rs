@@ -18,6 +18,7 @@ pub mod output;
 pub mod pflag;
 pub mod protojson;
 pub mod requests;
+pub mod signals;
 pub mod sizes;
 pub mod strconv;
 pub mod table;

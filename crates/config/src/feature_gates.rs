@@ -129,6 +129,10 @@ impl FeatureGates {
         }
     }
 
+    pub(crate) fn is_set(&self, name: &str) -> bool {
+        self.overrides.contains_key(name)
+    }
+
     /// The gate's value if it or `AllAlpha` was set explicitly, otherwise `None`. Only meaningful for alpha gates.
     pub fn explicit_value(&self, name: &str) -> Option<bool> {
         let is_explicit = self.overrides.contains_key(name) || self.overrides.contains_key("AllAlpha");

@@ -10,6 +10,7 @@ mod describe;
 pub mod discovery;
 pub mod feature_gates;
 pub mod flags;
+mod former;
 pub mod help;
 mod listeners;
 mod load;

@@ -5,8 +5,9 @@
 
 use super::validate::{self, Invalid};
 use super::variables::{self, EnvironmentError};
-use super::{Config, flags, help, yaml};
+use super::{Config, flags, former, help, yaml};
 use compat::goflag::{self, ParseError};
+use std::collections::BTreeMap;
 use std::io::Write;
 use telemetry::log::{self, error_field, field};
 
@@ -41,8 +42,8 @@ pub fn environment() -> Vec<(String, String)> {
 /// `Exit` if the server must not start: after `--help` or `--version`, or for invalid settings. The reason has been
 /// printed or logged.
 pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, Exit> {
-    let mut config = Config::new();
-    let rest = match goflag::parse(arguments.get(1..).unwrap_or_default(), &mut CommandLine(&mut config)) {
+    let mut line = CommandLine::new();
+    let rest = match goflag::parse(arguments.get(1..).unwrap_or_default(), &mut line) {
         Ok(rest) => rest,
         Err(ParseError::Help) => {
             print_stderr(help::USAGE);
@@ -56,14 +57,14 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
     };
     let result = match rest.first() {
         Some(extra) => Err(LoadError::ExtraArgument(extra.clone())),
-        None if config.print_version => {
+        None if line.config.print_version => {
             print_stdout(&help::version_text());
             return Err(Exit::OK);
         }
-        None => resolve(&mut config, environment),
+        None => resolve(&mut line, environment),
     };
     report(arguments, result)?;
-    Ok(config)
+    Ok(line.config)
 }
 
 /// Reads the settings from flag names and values. It reads no environment variable, and prints nothing.
@@ -71,13 +72,13 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Co
 /// # Errors
 /// The first invalid setting.
 pub fn from_flags(flags: &[(String, String)]) -> Result<Config, String> {
-    let mut config = Config::new();
+    let mut line = CommandLine::new();
     for (name, value) in flags {
-        let set = goflag::Flags::set(&mut CommandLine(&mut config), name, value);
+        let set = goflag::Flags::set(&mut line, name, value);
         set.map_err(|reason| format!("--{name}: {reason}"))?;
     }
-    resolve(&mut config, &[]).map_err(|failure| failure.to_string())?;
-    Ok(config)
+    resolve(&mut line, &[]).map_err(|failure| failure.to_string())?;
+    Ok(line.config)
 }
 
 /// Flushes the log and prints to stdout. Ignores errors, because the reader may have closed it (`etcd --help | head`).
@@ -93,18 +94,37 @@ pub fn print_stderr(text: &str) {
 }
 
 /// Adapts the flag table to the command-line parser.
-struct CommandLine<'a>(&'a mut Config);
+struct CommandLine {
+    config: Config,
+    /// The flags of earlier etcd versions, which apply after all others.
+    former: BTreeMap<String, String>,
+}
 
-impl goflag::Flags for CommandLine<'_> {
+impl CommandLine {
+    fn new() -> CommandLine {
+        CommandLine {
+            config: Config::new(),
+            former: BTreeMap::new(),
+        }
+    }
+}
+
+impl goflag::Flags for CommandLine {
     fn is_bool(&self, name: &str) -> Option<bool> {
-        flags::find(name).map(flags::Flag::is_bool)
+        let current = flags::find(name).map(flags::Flag::is_bool);
+        current.or_else(|| former::find(name).map(former::Successor::is_bool))
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        if let Some(successor) = former::find(name) {
+            self.former.insert(name.to_owned(), value.to_owned());
+            // Only for the error.
+            return successor.set(&mut Config::new(), value);
+        }
         let flag = flags::find(name).ok_or("no such flag")?;
-        flag.set(self.0, value).map_err(|reason| reason.to_string())?;
-        if !self.0.set.insert(flag.name) {
-            self.0.repeated.insert(flag.name);
+        flag.set(&mut self.config, value).map_err(|reason| reason.to_string())?;
+        if !self.config.set.insert(flag.name) {
+            self.config.repeated.insert(flag.name);
         }
         Ok(())
     }
@@ -123,7 +143,8 @@ enum LoadError {
 }
 
 /// Applies the configuration file, or else the environment, and validates the result.
-fn resolve(config: &mut Config, environment: &[(String, String)]) -> Result<(), LoadError> {
+fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(), LoadError> {
+    let config = &mut line.config;
     let variable = |wanted: &str| environment.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let file = match config.config_file.as_str() {
         "" => variable("ETCD_CONFIG_FILE").unwrap_or_default(),
@@ -131,7 +152,7 @@ fn resolve(config: &mut Config, environment: &[(String, String)]) -> Result<(), 
     };
     let given = config.set.clone();
     if file.is_empty() {
-        from_command_line(config, environment)?;
+        from_command_line(config, &line.former, environment)?;
     } else {
         let contents = yaml::read(&file).inspect_err(|error| error.log_location(&file))?;
         config.clone_from(&contents.config);
@@ -178,7 +199,11 @@ const DEPRECATED: &[(&str, &str)] = &[
 /// etcd's minimum for `--raft-read-timeout` and `--raft-write-timeout`.
 const MIN_PEER_TIMEOUT: compat::duration::GoDuration = compat::duration::GoDuration::from_millis(5_000);
 
-fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> Result<(), LoadError> {
+fn from_command_line(
+    config: &mut Config,
+    former: &BTreeMap<String, String>,
+    environment: &[(String, String)],
+) -> Result<(), LoadError> {
     let mut usable = environment.to_vec();
     usable.retain(|(name, value)| {
         // `ETCD_VERSION` would set `--version`, so no server could start in an environment that exports it.
@@ -192,6 +217,7 @@ fn from_command_line(config: &mut Config, environment: &[(String, String)]) -> R
         !special
     });
     variables::apply(config, &usable)?;
+    variables::apply_former(config, former, &usable)?;
     for (flag, timeout) in [("read", &mut config.raft_read_timeout), ("write", &mut config.raft_write_timeout)] {
         if *timeout < MIN_PEER_TIMEOUT {
             *timeout = MIN_PEER_TIMEOUT;

@@ -240,6 +240,8 @@ pub struct Config {
     pub leader_priority: u64,
     pub auto_join: bool,
     pub auto_join_insecure: bool,
+    /// Such as `3.5`; empty for no limit.
+    pub max_cluster_version: String,
     pub scrub_interval: GoDuration,
     /// This member is meant to stay a learner.
     pub standby: bool,

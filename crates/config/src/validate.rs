@@ -61,6 +61,10 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     check_audit(config)?;
     check_placement(config)?;
     check_auto_join(config)?;
+    if !["", "3.5", "3.6", "3.7"].contains(&&*config.max_cluster_version) {
+        let version = quote(&config.max_cluster_version);
+        return invalid(format!("--max-cluster-version must be 3.5, 3.6 or 3.7 (set to {version})"));
+    }
     if config.compact_hash_check_time <= GoDuration::default() {
         return invalid(format!(
             "--compact-hash-check-time must be >0 (set to {})",

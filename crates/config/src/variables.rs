@@ -3,8 +3,8 @@
 //! Setting both a flag and its variable is fatal, because one of them would be silently ignored.
 
 use super::Config;
-use super::flags;
-use std::collections::BTreeSet;
+use super::{flags, former};
+use std::collections::{BTreeMap, BTreeSet};
 use telemetry::log::{self, field};
 
 /// An invalid environment variable.
@@ -71,7 +71,7 @@ pub(super) fn apply(config: &mut Config, environment: &[(String, String)]) -> Re
         if given.contains(name) {
             return Err(EnvironmentError::Shadowed(name.clone()));
         }
-        if name.starts_with("ETCD_") {
+        if name.starts_with("ETCD_") && former::flag_of_variable(name).is_none() {
             log::warn(
                 "unrecognized environment variable",
                 &[field("environment-variable", format!("{name}={value}"))],
@@ -79,6 +79,30 @@ pub(super) fn apply(config: &mut Config, environment: &[(String, String)]) -> Re
         }
     }
     result
+}
+
+/// Applies the flags of earlier etcd versions, and then their variables. The values of `given` have been checked.
+///
+/// # Errors
+/// A variable is invalid.
+pub(super) fn apply_former(
+    config: &mut Config,
+    given: &BTreeMap<String, String>,
+    environment: &[(String, String)],
+) -> Result<(), EnvironmentError> {
+    let variables = environment.iter().filter(|(_, value)| !value.is_empty());
+    let variables =
+        variables.filter_map(|(variable, value)| Some((former::flag_of_variable(variable)?, variable, value)));
+    for (name, variable, value) in given.iter().map(|(name, value)| (name.clone(), name, value)).chain(variables) {
+        if let Some(successor) = former::find(&name).filter(|successor| successor.warn(config, &name)) {
+            successor.set(config, value).map_err(|reason| EnvironmentError::Value {
+                variable: variable.clone(),
+                value: value.clone(),
+                reason,
+            })?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use compat::yaml::{self, Node, Value};
 use telemetry::log::{self, field};
 
 use super::flags::{self, Bind, Flag, YamlForm};
+use super::former::{self, Successor};
 use super::{Config, feature_gates::GateError};
 use values::{boolean, kind, list, number, text, type_error};
 
@@ -55,6 +56,8 @@ enum Reason {
     Field(String, &'static str),
     #[error("{0}: {1} would be {1} nanoseconds; add a unit, as in {1}h or {1}d")]
     NoUnit(&'static str, i64),
+    #[error("{0}: {1}")]
+    Former(String, String),
     #[error(transparent)]
     Gates(#[from] GateError),
     /// An invalid URL, with the setting's name as etcd prints it.
@@ -185,8 +188,14 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
             return Err(reason.at("", document.root.line));
         }
     }
+    let former = std::mem::take(&mut deferred.former);
+    deferred.apply(&mut contents.config)?;
+    for (key, successor, node) in former {
+        if successor.warn(&contents.config, &key) {
+            contents.former_setting(&key, successor, node)?;
+        }
+    }
     let config = &mut contents.config;
-    deferred.apply(config)?;
     if (!config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty())
         && config.initial_cluster == default_cluster
     {
@@ -205,6 +214,8 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
 #[derive(Default)]
 struct Deferred {
     texts: BTreeMap<&'static str, (String, usize)>,
+    /// The keys of earlier etcd versions.
+    former: Vec<(String, Successor, Node)>,
 }
 
 impl Deferred {
@@ -296,11 +307,24 @@ impl Contents {
                     Value::Map(map) => self.section(deferred, &format!("{section}."), map)?,
                     _ => return Err(type_error(&node, section, type_name)),
                 }
+            } else if let Some(successor) = former::find(&full_key.to_lowercase()) {
+                deferred.former.push((full_key, successor, node));
             } else {
                 self.unknown.push((full_key, node.line));
             }
         }
         Ok(())
+    }
+
+    fn former_setting(&mut self, key: &str, successor: Successor, node: Node) -> Result<(), FileError> {
+        let line = node.line;
+        let value = match successor {
+            Successor::Flag(flag) => return self.setting(&mut Deferred::default(), flag, node),
+            Successor::Gate(gate) => boolean(&node, gate)?.to_string(),
+            Successor::V2 => text(node, "experimental-enable-v2v3", "string")?,
+        };
+        let set = successor.set(&mut self.config, &value);
+        set.map_err(|reason| Reason::Former(key.to_owned(), reason).at(key, line))
     }
 
     fn setting(&mut self, deferred: &mut Deferred, flag: &'static Flag, node: Node) -> Result<(), FileError> {

@@ -14,6 +14,7 @@ pub const TERMINATION_SIGNALS: &[SignalKind] =
 /// Waits for one of these signals.
 pub async fn any_of(kinds: &[SignalKind]) -> SignalKind {
     let mut awaited: Vec<_> = kinds.iter().filter_map(|kind| Some((*kind, signal(*kind).ok()?))).collect();
+    awaited.iter().for_each(|(kind, _)| compat::signals::take_over(kind.as_raw_value()));
     std::future::poll_fn(|cx| {
         for (kind, signal) in &mut awaited {
             if signal.poll_recv(cx).is_ready() {

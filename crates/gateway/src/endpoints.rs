@@ -32,11 +32,16 @@ pub(super) fn diagnostics(http: &Http, request: &Request<()>) -> Response<Body> 
     })
 }
 
-/// The body of `/version`, on client and peer listeners.
+/// The body of `/version` on client listeners.
 pub fn version_json(versions: &Versions) -> String {
+    version_json_as(api::SERVER_VERSION, versions)
+}
+
+/// The body of `/version`, with `server` as this member's version.
+pub fn version_json_as(server: &str, versions: &Versions) -> String {
     format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
-        quoted(api::SERVER_VERSION),
+        quoted(server),
         quoted(versions.cluster.as_deref().unwrap_or("not_decided")),
         quoted(versions.storage.as_deref().unwrap_or("unknown")),
     )

@@ -31,7 +31,7 @@ pub mod workers;
 
 pub use access::Access;
 pub use endpoints::profile;
-pub use endpoints::version_json;
+pub use endpoints::{version_json, version_json_as};
 pub use traits::{Alarm, BoxFuture, Call, Metadata, Rpc, StatusSource, Versions};
 
 use std::net::SocketAddr;

@@ -9,6 +9,8 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+pub use compat::signals;
+
 pub use self::oom::oom_kills;
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
 pub use self::throttling::throttled_time;

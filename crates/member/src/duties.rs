@@ -150,7 +150,9 @@ impl Duties {
     /// Sets the cluster version of a single-member cluster. With more members, the driver queries their versions and
     /// proposes what [`VersionMonitor`] decides.
     fn update_cluster_version(&mut self, proposals: &mut Vec<Proposal>) {
-        let decided = self.version_monitor.poll(Some(Version::server_minor()), &self.cluster);
+        let decided = self
+            .version_monitor
+            .poll(Some(self.cluster.offered_version().without_patch()), &self.cluster);
         if let Some(version) = decided.filter(|_| self.cluster.read(|state| state.members.len() <= 1)) {
             self.propose(Body::ClusterVersionSet, &set_version(version), proposals);
         }
@@ -284,6 +286,26 @@ mod tests {
             progress.clone(),
         );
         (duties, lessor, progress)
+    }
+
+    #[test]
+    fn a_limit_holds_the_cluster_version_but_does_not_lower_it() {
+        let minor = |minor| Some(Version::new(3, minor, 0));
+        for (limit, current, decided) in [
+            (None, minor(5), minor(7)),
+            (minor(5), None, minor(5)),
+            (minor(5), minor(5), None),
+            (minor(6), minor(5), minor(6)),
+            (minor(5), minor(6), None),
+            (minor(5), minor(7), None),
+        ] {
+            let cluster = duties().0.cluster;
+            cluster.update(|state| state.version = current);
+            limit.into_iter().for_each(|limit| cluster.limit_version(limit));
+            let offered = Some(cluster.offered_version().without_patch());
+            assert_eq!(VersionMonitor::default().poll(offered, &cluster), decided, "{limit:?} {current:?}");
+            assert!(offered >= current);
+        }
     }
 
     /// A member can be elected while a snapshot waits to be installed.

@@ -73,6 +73,9 @@ fn validate_flags(values: &Values) -> Result<(), String> {
 async fn serve(values: &Values) -> Result<(), String> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|error| error.to_string())?;
+    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+        compat::signals::take_over(kind.as_raw_value());
+    }
     let settings = server_tls_settings(values)?;
     let address = values.text("listen-addr");
     if split_host_port(address).is_none() {

@@ -47,6 +47,7 @@ pub use telemetry::{log, metrics};
 
 /// Runs the server and returns its exit status. `arguments` begins with the program's name.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
+    host::signals::end_process_one_on_signals();
     abort_on_panic();
     client::net::set_notice_handler(|notice| log::warn(notice, &[]));
     let status = run_configured(arguments, environment);
@@ -62,6 +63,14 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
     match config::load(arguments, environment).and_then(prepare) {
         Ok(prepared) => match run::run(&prepared).inspect_err(log_advice) {
             Ok(()) => 0,
+            // As when it learns of its removal while it runs. A supervisor would repeat a failure for ever.
+            Err(run::RunError::Open(error @ OpenError::Removed(_))) if !prepared.config.force_new_cluster => {
+                log::warn(
+                    "this member was removed from the cluster: not starting",
+                    &[log::error_field(&error)],
+                );
+                0
+            }
             Err(run::RunError::Refused(refusal)) => refusal.report().0 as u8,
             // etcd panics on a database that it cannot open, so this exits with a panic's status.
             Err(run::RunError::Open(OpenError::Backend(BackendError::Open(error)))) => {

@@ -15,6 +15,9 @@ pub fn run(prepared: &Prepared) -> Result<(), RunError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+            host::signals::take_over(kind.as_raw_value());
+        }
         let server = Server::start_prepared(prepared.clone())?;
         let serving = async {
             if server.ready().await.is_ok()

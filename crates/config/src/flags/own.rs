@@ -109,6 +109,13 @@ pub(super) const OWN: &[Flag] = &[
          no other member can.",
     ),
     flag(
+        "max-cluster-version",
+        Text(|c| &mut c.max_cluster_version),
+        "",
+        "3.5 or 3.6: keep the cluster and storage versions from rising above it, so that etcd of that version can replace \
+         any member. It does not lower them.",
+    ),
+    flag(
         "scrub-interval",
         Duration(|c| &mut c.scrub_interval),
         "1h0m0s",

@@ -99,6 +99,14 @@ With --write-out=simple the columns are: ID, status, name, peer URLs, client URL
             ..Command::new("promote <memberID>", "Promotes a learner to a voting member")
         },
         Command {
+            long: "Removes the members with these peer URLs, one at a time.
+
+A URL that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
+is healthy.",
+            run: Some(replace::prune::MEMBER_PRUNE),
+            ..Command::new("prune <peerURL>...", "Removes the members with these peer URLs")
+        },
+        Command {
             long: "Replaces a member with a new one.
 
 Adds the new member as a learner, prints its startup settings, waits until it has caught up, promotes it, and

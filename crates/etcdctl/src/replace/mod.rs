@@ -6,6 +6,7 @@
 //! as unhealthy. That is safe, because it is not part of the working quorum.
 
 mod checks;
+pub mod prune;
 
 use std::time::{Duration, Instant};
 

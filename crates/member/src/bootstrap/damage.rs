@@ -50,6 +50,7 @@ impl OpenError {
             | OpenError::Disk { .. }
             | OpenError::DatabaseLocked(_)
             | OpenError::Others(..)
+            | OpenError::Removed(_)
             | OpenError::Refused(_) => None,
         }
     }

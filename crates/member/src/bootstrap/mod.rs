@@ -183,6 +183,9 @@ pub enum OpenError {
     /// A startup check failed. The text gives the reason and the next step.
     #[error("{0}")]
     Refused(String),
+    /// As `Refused`, because the data says that the cluster has removed this member. A restart cannot help.
+    #[error("{0}")]
+    Removed(String),
     /// As `Refused`, because the WAL or the database has lost data.
     #[error("{1}")]
     Lost(Evidence, String),

@@ -92,10 +92,10 @@ fn check_wal_owner(config: &Config, members: &State, member: MemberId) -> Result
 
 pub(super) fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError> {
     if members.removed.contains(&member.0) {
-        return refuse(format!(
+        return Err(OpenError::Removed(format!(
             "member {member} has been permanently removed from the cluster, and member IDs are never reused. To \
              rejoin, add it again (etcdctl member add) and start it with an empty data directory"
-        ));
+        )));
     }
     Ok(())
 }

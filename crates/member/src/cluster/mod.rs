@@ -67,6 +67,7 @@ struct Inner {
     state: RwLock<State>,
     /// The request ID of the newest applied entry that set this member's own attributes.
     attributes_set_by: AtomicU64,
+    max_version: std::sync::OnceLock<Version>,
 }
 
 impl Cluster {
@@ -77,8 +78,28 @@ impl Cluster {
                 local_id,
                 state: RwLock::new(state),
                 attributes_set_by: AtomicU64::new(0),
+                max_version: std::sync::OnceLock::new(),
             }),
         }
+    }
+
+    /// Applies `--max-cluster-version`. Call it before the member runs.
+    pub fn limit_version(&self, max: Version) {
+        self.inner.max_version.get_or_init(|| max);
+    }
+
+    /// The version with which this member takes part in choosing the cluster version.
+    ///
+    /// Under a limit it passes for a member of that version, which every leader respects, also etcd. It never offers less
+    /// than the cluster has, because a downgrade would then neither begin nor wait for this member.
+    pub fn offered_version(&self) -> Version {
+        let own = api::SERVER_VERSION.parse().unwrap_or(Version::server_minor());
+        let limit = self
+            .inner
+            .max_version
+            .get()
+            .map(|max| self.version().map_or(*max, |now| now.max(*max)));
+        limit.filter(|limit| *limit < own.without_patch()).unwrap_or(own)
     }
 
     pub fn cluster_id(&self) -> ClusterId {

@@ -11,7 +11,7 @@ mod promotion;
 pub(crate) mod repair;
 mod resources;
 mod stall;
-mod versions;
+pub mod versions;
 
 use std::sync::Arc;
 

@@ -18,6 +18,25 @@ use net::fetch::CallError;
 /// The time between polls. A new leader also polls immediately.
 const INTERVAL: Duration = Duration::from_secs(4);
 
+/// Applies `--max-cluster-version`. A cluster that is beyond it is no reason to refuse to start: after a power cut, that
+/// would stop every member.
+pub fn limit(node: &Node, config: &config::Config) {
+    let Ok(max) = format!("{}.0", config.max_cluster_version).parse::<Version>() else {
+        return;
+    };
+    node.cluster().limit_version(max);
+    if let Some(version) = node.cluster().version().filter(|version| *version > max) {
+        log::error(
+            "the cluster version is already above --max-cluster-version: etcd of that version cannot replace a member \
+             before a downgrade",
+            &[
+                field("cluster-version", version.to_string()),
+                field("max-cluster-version", &config.max_cluster_version),
+            ],
+        );
+    }
+}
+
 /// Runs until the member stops.
 pub async fn monitor(node: Arc<Node>) {
     let mut agreement = VersionMonitor::default();
@@ -83,7 +102,7 @@ async fn fetch_versions(node: &Arc<Node>) -> Option<Vec<Version>> {
             requests.spawn(async move { version_of(&node, &member).await });
         }
     }
-    let local = api::SERVER_VERSION.parse().ok();
+    let local = Some(node.cluster().offered_version());
     requests.join_all().await.into_iter().chain([local]).collect()
 }
 

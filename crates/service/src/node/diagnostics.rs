@@ -48,6 +48,7 @@ impl Diagnostics {
             ("max-learners", config.max_learners.to_string()),
             ("auto-compaction-mode", config.auto_compaction_mode.clone()),
             ("auto-compaction-retention", config.auto_compaction_retention.clone()),
+            ("max-cluster-version", config.max_cluster_version.clone()),
             ("pre-vote", config.pre_vote.to_string()),
             ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
             ("initial-advertise-peer-urls", urls(&config.initial_advertise_peer_urls)),

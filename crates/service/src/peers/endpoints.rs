@@ -9,7 +9,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::leasepb;
 use api::{ClusterId, LeaseId, MemberId};
 use bytes::{Bytes, BytesMut};
-use gateway::{Body, BoxFuture, Versions, response, version_json};
+use gateway::{Body, BoxFuture, Versions, response, version_json_as};
 use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -37,6 +37,10 @@ pub trait PeerMember: Send + Sync {
     /// Sorted by ID.
     fn members(&self) -> Vec<Member>;
     fn versions(&self) -> Versions;
+    /// The server version that the leader is told.
+    fn offered_version(&self) -> String {
+        api::SERVER_VERSION.to_owned()
+    }
     /// Promotes a learner, and forwards the request if this member is not the leader. If authentication is enabled,
     /// `token` must be that of a user with the root role.
     fn promote(&self, id: MemberId, token: Option<Bytes>) -> BoxFuture<Promotion>;
@@ -92,7 +96,10 @@ impl PeerEndpoints {
             "/members" => self.members(&method),
             "/version" => match require_method(&method, Method::GET, "GET") {
                 Err(rejection) => *rejection,
-                Ok(()) => response::ok("application/json", Body::full(version_json(&self.member.versions()))),
+                Ok(()) => {
+                    let body = version_json_as(&self.member.offered_version(), &self.member.versions());
+                    response::ok("application/json", Body::full(body))
+                }
             },
             "/downgrade/enabled" => self.downgrade(&method).await,
             "/members/max-learners" => match require_method(&method, Method::GET, "GET") {

@@ -42,6 +42,10 @@ impl PeerMember for NodeMember {
         self.node.cluster().members()
     }
 
+    fn offered_version(&self) -> String {
+        self.node.cluster().offered_version().to_string()
+    }
+
     fn versions(&self) -> Versions {
         self.endpoints.versions()
     }

@@ -80,6 +80,7 @@ impl RunningMember {
             node.metrics().watch_runtime(runtime);
         }
         node.record_rejected_handshakes();
+        background::versions::limit(&node, config);
         let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
         let endpoints = Arc::new(endpoints.with_healing(healing));
         let verify_client_san = !config.peer_skip_client_san_verification;

@@ -1,0 +1,108 @@
+//! `member prune`: shrinks a cluster for a tool that knows the members' URLs, but not their IDs, and may run twice.
+
+use std::time::{Duration, Instant};
+
+use api::Error;
+use api::pb::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest};
+
+use super::{RETRY_INTERVAL, display_name, is_transient, print_line};
+use crate::exit::{ERROR, Exit};
+use crate::print::Format;
+use crate::settings::Session;
+use crate::{Context, Run};
+
+/// For each member. Members reject changes until they have been connected to each other for five seconds.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub const MEMBER_PRUNE: Run = |context| Box::pin(member_prune(context));
+
+async fn member_prune(mut context: Context) -> Result<(), Exit> {
+    if context.arguments.is_empty() {
+        return Err(Exit::arguments("give the peer URL of each member to remove"));
+    }
+    let urls: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
+    if let Some(other) = urls.iter().find(|url| !url.contains("://")) {
+        return Err(Exit::arguments(format!("{} is not a peer URL", compat::strconv::quote(other))));
+    }
+    let session = context.connect().await?;
+    if session.printer().format != Format::Simple {
+        return Err(session.printer().unsupported());
+    }
+    let mut deadline = Instant::now() + TIMEOUT;
+    loop {
+        match remove_one(&session, &urls).await? {
+            Step::Done => break,
+            Step::Removed => deadline = Instant::now() + TIMEOUT,
+            Step::Failed(error) if is_transient(&error) && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            Step::Failed(error) => return Err(error.into()),
+        }
+    }
+    print_line("No member has one of these peer URLs.");
+    Ok(())
+}
+
+enum Step {
+    Done,
+    Removed,
+    Failed(api::Status),
+}
+
+async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
+    let client = session.timed_client().unobserved();
+    let members = match client.member_list(&MemberListRequest { linearizable: true }).await {
+        Ok(response) => response.members,
+        Err(error) => return Ok(Step::Failed(error)),
+    };
+    let is_named = |member: &Member| member.peer_ur_ls.iter().any(|url| urls.contains(url));
+    let (leaving, staying): (Vec<Member>, Vec<Member>) = members.into_iter().partition(is_named);
+    let Some(member) = leaving.first() else { return Ok(Step::Done) };
+    let mut healthy = Vec::new();
+    for voter in staying.iter().filter(|member| !member.is_learner) {
+        if is_healthy(session, voter).await {
+            healthy.push(voter.id);
+        }
+    }
+    // Each single removal could be allowed, and the last one still leave no margin or no quorum.
+    let voters = staying.iter().filter(|member| !member.is_learner).count();
+    if healthy.is_empty() || healthy.len() < voters {
+        let text = format!("only {} of the {voters} voters that would remain are healthy", healthy.len());
+        return Err(Exit::new(ERROR, text));
+    }
+    // Of two voters, a leader that removes itself can leave the other without a quorum.
+    let leads = client.status(&StatusRequest {}).await.map(|status| status.leader == member.id);
+    let result = async {
+        if leads? {
+            let request = MoveLeaderRequest { target_id: healthy[0] };
+            let leader = member.client_ur_ls.iter().find_map(|url| session.client_for(url).ok());
+            let moved = leader.ok_or(Error::NoLeader)?.unobserved().move_leader(&request).await;
+            moved.map_err(|error| {
+                if error.is(Error::NotLeader) {
+                    Error::LeaderChanged.into()
+                } else {
+                    error
+                }
+            })?;
+        }
+        client.member_remove(&MemberRemoveRequest { id: member.id }).await
+    };
+    match result.await {
+        Err(error) if !error.is(Error::MemberNotFound) => return Ok(Step::Failed(error)),
+        _ => print_line(&format!(
+            "Removed {}. Its data directory must not be used again.",
+            display_name(member)
+        )),
+    }
+    Ok(Step::Removed)
+}
+
+async fn is_healthy(session: &Session, member: &Member) -> bool {
+    for client in member.client_ur_ls.iter().filter_map(|url| session.client_for(url).ok()) {
+        let listed = client.unobserved().member_list(&MemberListRequest { linearizable: true }).await;
+        if listed.is_ok_and(|list| list.header.is_some_and(|header| header.member_id == member.id)) {
+            return true;
+        }
+    }
+    false
+}
