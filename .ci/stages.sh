@@ -15,6 +15,7 @@
 previous_release=3131f56d
 
 rust="cargo cc"
+lab="python3 cc curl ip openssl pgrep systemd-analyze"
 go35=$cache/etcd-3.5/bin
 go36=$cache/etcd-3.6/bin
 go37=$cache/etcd-3.7/bin
@@ -311,6 +312,16 @@ stage_doctor() {
   timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 
+stage chart default test "the Helm chart renders, and refuses wrong values" "" "conda" "python3"
+stage_chart() {
+  PATH=$PATH:$cache/kubernetes-helm/bin
+  command -v helm || from_conda kubernetes-helm
+  tests/packaging/chart
+}
+
+stage lab default alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
+stage_lab() { tests/kubelab/run "$cache" "$artifacts" package single; }
+
 # Only before a release
 
 stage api release build "no released public item has disappeared; quorate builds alone" "" "" "$rust python3"
@@ -349,5 +360,30 @@ stage_kubernetes() {
   tests/kubernetes/run "$bin" "$cache/kubernetes"
 }
 
-stage pod release test "the image as kubeadm's pod, in containerd" "packages etcd37" "root mount netns" "ip openssl curl containerd runc"
-stage_pod() { timeout 600 tests/packaging/pod "$artifacts" "$go37"; }
+stage arm64-build release build "the release files for arm64, and one image for both architectures" "binaries" "amd64" \
+  "$rust rustup aarch64-linux-gnu-gcc qemu-aarch64"
+stage_arm64_build() {
+  rustup target add aarch64-unknown-linux-gnu
+  QUORATE_ARCH=arm64 packaging/release "$artifacts-arm64"
+  local own=("$artifacts"/*-oci.tar)
+  rm -rf "$artifacts-image" && mkdir "$artifacts-image"
+  packaging/combine "$artifacts-image/$(basename "${own[0]/amd64/multi}")" "${own[0]}" "$artifacts-arm64"/*-oci.tar
+}
+
+stage arm64 release test "a cluster of both architectures, under emulation" "arm64-build go-tools" "offline" "python3"
+stage_arm64() { timeout 1200 tests/packaging/arm64 "$bin" "$artifacts-arm64" "$artifacts-image"/*.tar; }
+
+stage arm64-tests release idle "the core crates' unit tests for arm64, under emulation" "arm64-build" "" "$rust"
+stage_arm64_tests() {
+  CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu" \
+    filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world}
+}
+
+for story in migrate35 migrate36 operate chart; do
+  stage "lab-$story" release alone "the story $story under kubeadm, in the lab" "packages etcd35 etcd36" "kubelab" "$lab"
+done
+stage_lab_migrate35() { tests/kubelab/run "$cache" "$artifacts" migrate35; }
+stage_lab_migrate36() { tests/kubelab/run "$cache" "$artifacts" migrate36; }
+stage_lab_operate() { tests/kubelab/run "$cache" "$artifacts" operate; }
+stage_lab_chart() { tests/kubelab/run "$cache" "$artifacts" chart; }

@@ -40,4 +40,4 @@ jobs:
         if: github.ref_type == 'tag'
         with:
           name: release
-          path: target/artifacts
+          path: target/artifacts*

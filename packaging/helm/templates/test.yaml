@@ -1,0 +1,19 @@
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ .Release.Name }}-test
+  labels: {{ merge (include "quorate.labels" . | fromYaml) .Values.podLabels | toJson }}
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  {{- include "quorate.pod" . | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    # Every listed member serves a linearizable read, so a member without a pod fails too.
+    {{- include "quorate.etcdctl" (list . "members" "endpoint" "health" "--cluster") | nindent 4 }}
+    {{- include "quorate.etcdctl" (list . "pods" "endpoint" "health") | nindent 4 }}
+    {{- if .Values.backup.url }}
+    {{- include "quorate.etcdctl" (list . "backup" "backup" "status" "--cluster") | nindent 4 }}
+    {{- end }}
+  volumes: {{- include "quorate.rootVolume" . | nindent 4 }}

@@ -1,0 +1,42 @@
+"""The Debian package under a real systemd."""
+
+from lab import say, until
+
+
+def unit(host, *properties):
+    return host.run(f"systemctl show etcd --value {' '.join(f'-p {name}' for name in properties)}").split()
+
+
+def package(lab, *_):
+    hosts = [lab.add_host() for _ in range(3)]
+    members = ",".join(f"{host.name}=http://{host.address}:2380" for host in hosts)
+    for host in hosts:
+        client, peer = (f"http://{host.address}:{port}" for port in (2379, 2380))
+        host.path("/etc/default").mkdir()
+        host.path("/etc/default/etcd").write_text(
+            f"ETCD_LISTEN_CLIENT_URLS={client},http://127.0.0.1:2379\nETCD_ADVERTISE_CLIENT_URLS={client}\n"
+            f"ETCD_LISTEN_PEER_URLS={peer}\nETCD_INITIAL_ADVERTISE_PEER_URLS={peer}\nETCD_INITIAL_CLUSTER={members}\n"
+            # As Kubespray sets them.
+            "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True\nETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n"
+        )
+        host.run("dpkg --install /lab/release/etcd-server_*.deb")
+    until("three ready units", lambda: all(unit(host, "ActiveState") == ["active"] for host in hosts))
+    assert 'name="InitialCorruptCheck",stage="ALPHA"} 1' in hosts[0].run("curl -sf 127.0.0.1:2379/metrics")
+    hosts[0].run("etcdctl put key value")
+
+    hosts[1].run("systemctl kill --signal=KILL etcd")
+    until("a restart", lambda: unit(hosts[1], "NRestarts") == ["1"] and unit(hosts[1], "ActiveState") == ["active"])
+    assert hosts[1].run("etcdctl get key --print-value-only") == "value\n"
+
+    urls = " ".join(f"http://{host.address}:2380" for host in hosts)
+    assert "that would remain" in hosts[0].run(f"etcdctl member prune {urls}", check=False)
+    for _ in range(2):
+        hosts[0].run(f"etcdctl member prune {urls.split(maxsplit=1)[1]}")
+    for host in hosts[1:]:
+        until("the removed member's exit", lambda host=host: unit(host, "SubState") == ["dead"])
+        host.run("systemctl start etcd", check=False)
+        # A unit that is going to restart is in the state auto-restart.
+        until("a final state", lambda host=host: unit(host, "SubState") in (["dead"], ["failed"]), 30)
+        assert unit(host, "ExecMainStatus") == ["0"] and "was removed" in host.run("journalctl -u etcd")
+    assert hosts[0].run("etcdctl get key --print-value-only") == "value\n"
+    say("the package starts, restarts after a kill, and stays stopped after a removal")
