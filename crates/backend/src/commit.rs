@@ -94,8 +94,8 @@ impl Committer {
         shared.db.free_bytes()
     }
 
-    /// Runs one step of online defragmentation: moves up to `max_pages` pages from the end of the file into free ones,
-    /// and truncates the file. Call it between commits until the result is `done`.
+    /// Runs one step of online defragmentation: moves up to `max_pages` times 4 KiB from the end of the file into free
+    /// pages, and truncates the file. Call it between commits until the result is `done`.
     ///
     /// # Errors
     /// As [`Committer::commit`].
@@ -105,7 +105,9 @@ impl Committer {
         }
         self.failed = true;
         let shared = self.slot.load_full();
-        let reclaimed = shared.db.reclaim(max_pages)?;
+        // With larger pages, a step must not write more, or WAL syncs would wait for it.
+        let scaled = max_pages / (shared.db.page_size() / 4096).max(1);
+        let reclaimed = shared.db.reclaim(scaled.max(max_pages.min(8)))?;
         // Replace the base at once, because the old one pins the pages that were moved.
         shared.rebase(shared.checks());
         self.failed = false;

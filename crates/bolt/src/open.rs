@@ -52,8 +52,8 @@ impl Db {
         let meta = metas.current;
         let used = meta.bytes();
         // In a memory map, the rest of the last OS page reads as zeros, so bbolt opens a file that is short by less
-        // than that.
-        let readable = len.next_multiple_of(disk.page_size() as u64);
+        // than that. Where the OS page is the larger one, that would pass off whole missing pages as zeros.
+        let readable = len.next_multiple_of((disk.page_size() as u64).min(u64::from(meta.page_size).max(4096)));
         if used > readable || meta.mark < 2 || usize::try_from(used).is_err() {
             let (path, size, needed) = (path.to_owned(), len, used);
             return Err(OpenError::TooSmall { path, size, needed });

@@ -12,14 +12,23 @@ use crate::version::Version;
 const PREFETCH_CHILDREN: usize = 4;
 /// Pages at most this far apart are prefetched as one range, which is cheaper for a disk than two requests.
 const GAP_BYTES: usize = 32 << 10;
+/// With larger pages, all children of a branch would be too much to prefetch: 110 MiB at 64 KiB.
+const MAX_SMALL_PAGE_BYTES: usize = 4096;
+/// So this much of a branch's own children is prefetched instead.
+const WINDOW_BYTES: usize = 2 << 20;
 
 impl Version {
     /// Call before entering child `index` of a branch. `is_first` means that there was no call for the previous child.
     pub fn read_ahead(&self, branch: &NodeRef<'_>, index: usize, is_first: bool) {
-        let from = if is_first { index } else { index + PREFETCH_CHILDREN };
-        for child in from..branch.count.min(index + PREFETCH_CHILDREN + 1) {
-            self.prefetch_below(branch.child(child));
+        let entering = |ahead: usize| {
+            let from = if is_first { index } else { index + ahead };
+            (from..branch.count.min(index + ahead + 1)).map(|child| branch.child(child))
+        };
+        if self.handle.page_size > MAX_SMALL_PAGE_BYTES {
+            let children = entering(WINDOW_BYTES / self.handle.page_size).filter(|id| *id < self.meta.mark);
+            children.for_each(|id| self.prefetch(id..id + 1));
         }
+        entering(PREFETCH_CHILDREN).for_each(|id| self.prefetch_below(id));
     }
 
     /// Prefetches a page's overflow pages and children, which are known only from the page itself.
@@ -27,7 +36,9 @@ impl Version {
         // The reader reports corruption when it reaches the page.
         let Ok((header, data)) = self.raw(id) else { return };
         self.prefetch(id + 1..id + 1 + u64::from(header.overflow));
-        let Some(branch) = NodeRef::new(data, id).filter(|node| !node.is_leaf) else {
+        let Some(branch) =
+            NodeRef::new(data, id).filter(|node| !node.is_leaf && self.handle.page_size <= MAX_SMALL_PAGE_BYTES)
+        else {
             return;
         };
         let mut children: Vec<PageId> = (0..branch.count).map(|index| branch.child(index)).collect();
@@ -100,6 +111,22 @@ mod tests {
         let version = Arc::new(Version { meta, map, handle });
         read(&ReadTx { version });
         (cold.prefetched.lock().len(), cold.missed.lock().len())
+    }
+
+    #[test]
+    fn large_pages_are_prefetched_only_a_little_ahead() {
+        let db = Db::open(&SimDisk::with_page_size(16 << 10).dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        let mut tx = db.begin_write();
+        let bucket = tx.create_bucket_if_missing(&[b"key"]).unwrap();
+        (0..KEYS).for_each(|n| tx.put(bucket, &n.to_be_bytes(), &[7; 2000]).unwrap());
+        tx.commit().unwrap();
+        let (prefetched, _) = prefetches_and_misses(&db, |tx| {
+            let mut cursor = tx.root().bucket(b"key").unwrap().unwrap().cursor();
+            cursor.seek(&0u32.to_be_bytes()).unwrap();
+            assert!((0..KEYS / 3).all(|_| cursor.next().unwrap().is_some()));
+        });
+        let (file, read) = (db.size() as usize, prefetched * PAGE);
+        assert!(read > 0 && read < file / 3 + 2 * WINDOW_BYTES, "{read} of {file}");
     }
 
     #[test]

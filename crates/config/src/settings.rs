@@ -245,6 +245,7 @@ pub struct Config {
     pub scrub_interval: GoDuration,
     /// This member is meant to stay a learner.
     pub standby: bool,
+    pub stay_when_removed: bool,
     /// The member's failure domain; empty if it is not known.
     pub zone: String,
     // features

@@ -1,6 +1,7 @@
 //! Runs a member as a process: it notifies systemd, and stops on a signal.
 
 use config::startup::Prepared;
+use member::bootstrap::OpenError;
 use quorate::Server;
 use telemetry::log::{self, error_field, field};
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,6 +36,15 @@ pub fn run(prepared: &Prepared) -> Result<(), RunError> {
         if let Some(name) = received {
             log::info("received signal; shutting down", &[field("signal", name)]);
         }
-        server.shutdown_for_exit().await
+        let result = server.shutdown_for_exit().await;
+        let is_removed = received.is_none() && matches!(result, Ok(()) | Err(RunError::Open(OpenError::Removed(_))));
+        if is_removed && prepared.config.stay_when_removed {
+            log::warn("this member was removed from the cluster: waiting to be stopped", &[]);
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        }
+        result
     })
 }

@@ -72,6 +72,8 @@ spec:
             - --zone=$(POD_ZONE)
             - --data-dir=/var/lib/etcd/data
             - --auto-join
+            # Otherwise a pod would crash between its removal and its deletion, and `helm upgrade --wait` would fail.
+            - --stay-when-removed
             - --initial-cluster=$(INITIAL_CLUSTER)
             - --initial-cluster-token={{ .Release.Namespace }}.{{ .Release.Name }}
             {{- if .Values.restore.from }}

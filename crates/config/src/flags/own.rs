@@ -129,6 +129,13 @@ pub(super) const OWN: &[Flag] = &[
          promotion.",
     ),
     flag(
+        "stay-when-removed",
+        Bool(|c| &mut c.stay_when_removed),
+        "false",
+        "After this member is removed from the cluster, wait for SIGTERM instead of exiting. For a supervisor that restarts \
+         every process, such as the kubelet.",
+    ),
+    flag(
         "zone",
         Text(|c| &mut c.zone),
         "",

@@ -30,7 +30,7 @@ fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static s
     let (meaning, check) = match member.accepts_connections {
         _ if has_exited => (
             "Its host refuses connections, so its process has probably exited.",
-            "Read its last log lines, check its disk space, and start it.",
+            "Read its last log lines, check its disk space, and start it. Delete nothing before that.",
         ),
         Some(true) if of_peers.is_some_and(|fault| !fault.is_timeout()) => (
             "Its client port accepts connections, but its peer URL does not: it listens elsewhere, or a firewall blocks it.",
@@ -45,7 +45,7 @@ fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static s
             "Check the state of the process with `top`, and search its log for \"peer\".",
         ),
         _ => (
-            "It accepts no connection, so its host is off, gone or cut off.",
+            "It accepts no connection, so its host is off, gone, cut off or has another address.",
             "Check its host, its address and the network.",
         ),
     };
@@ -60,7 +60,7 @@ fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> 
     };
     let count = cluster.responding().filter_map(losses).max().filter(|count| *count >= 3)?;
     Some(format!(
-        " It has come and gone {count} times in 10 min, so it may be killed again and again, as for lack of memory."
+        " It has come and gone {count} times in 10 min, so it keeps exiting or being killed, as for lack of memory."
     ))
 }
 
@@ -77,9 +77,13 @@ pub(super) fn obstacle(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<(St
 /// A sentence about one absent member, for a finding about the quorum.
 pub(super) fn reason(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
     let meaning = match member.state {
-        State::Down | State::Unknown => {
-            failed_start(cluster, member).unwrap_or(format!(" {}", why_absent(cluster, member).0))
-        }
+        State::Down | State::Unknown => failed_start(cluster, member).unwrap_or_else(|| {
+            format!(
+                " {}{}",
+                why_absent(cluster, member).0,
+                repeated_exits(cluster, member).unwrap_or_default()
+            )
+        }),
         State::Partitioned => format!(" {}", peer_fault(cluster.responding(), member)?.meaning),
         _ => return None,
     };
@@ -123,9 +127,16 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else {
             format!(" ({})", errors.join("; "))
         };
-        // A membership change needs a quorum.
-        let replace = |when: &str| match cluster.serves_reads() {
-            true => format!(" {when}, run `etcdctl member replace {id} --peer-urls={}`.", urls_for_shell(&urls)),
+        // A membership change needs a quorum. It cures no failing connection, and a member that keeps exiting may do so
+        // because it alone has the data.
+        let is_trying = repeated_exits(cluster, member).is_some() && failed_start(cluster, member).is_none();
+        let is_blocked = member.state == State::Down && obstacle(cluster, member).is_some();
+        let is_dispensable = cluster.serves_reads() && !is_trying && !is_blocked;
+        let replace = |when: &str| match is_dispensable {
+            true => format!(
+                " {when}, keep a copy of its directory, and run `etcdctl member replace {id} --peer-urls={}`.",
+                urls_for_shell(&urls)
+            ),
             false => String::new(),
         };
         let failure = failed_start(cluster, member).filter(|_| member.state != State::Partitioned);
@@ -142,7 +153,7 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
             State::Down => {
                 let (mut meaning, check) = why_absent(cluster, member);
                 meaning.extend(repeated_exits(cluster, member));
-                let remove = match cluster.serves_reads() && member.accepts_connections != Some(true) {
+                let remove = match is_dispensable && member.accepts_connections != Some(true) {
                     true => format!(" If its host is gone for good, run `etcdctl member remove {id}`."),
                     false => String::new(),
                 };

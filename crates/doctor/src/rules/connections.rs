@@ -72,13 +72,14 @@ static FAULTS: [Fault; 19] = [
     refusal(
         &["expired", "not yet valid"],
         "TLS handshakes fail: a certificate has expired, or a wrong clock makes it invalid.",
-        ["Check the clocks, and renew the certificate. With kubeadm, see `kubeadm certs check-expiration`."; 2],
+        ["Check the clocks of both sides. If they are right, renew the certificate. With kubeadm, see `kubeadm certs check-expiration`.";
+            2],
     ),
     refusal(
         &["does not match any"],
-        "TLS handshakes fail: a member connects from an address that its peer certificate does not name, as with NAT or \
-         several interfaces.",
-        ["Add that address to the certificate, or correct the route. The log names it under \"rejected connection\".";
+        "TLS handshakes fail: a member connects from an address that its peer certificate does not name: it has another \
+         host's certificate, or uses NAT or another interface.",
+        ["Compare the address and the certificate's names under \"rejected connection\" in the log, and correct one.";
             2],
     ),
     refusal(

@@ -49,7 +49,7 @@ const ERRORS: [(&str, Counts, &str, &str); 14] = [
         "permission denied",
         Counts::IfRepeated,
         "The client's user, or its certificate's common name, is no user or lacks a role that permits it.",
-        "Compare `etcdctl user get USER --detail` with what that client does. Compactions need the role root.",
+        "Compare `etcdctl user get USER --detail` with what that client does.",
     ),
     (
         "user name is empty",

@@ -16,6 +16,8 @@ const MESSAGES: &str = "grpc_server_msg_received_total";
 const HEAVY_REQUESTS: f64 = 1000.0;
 const HEAVY_WATCH_RESPONSES: f64 = 5000.0;
 const HEAVY_BYTES: f64 = 10e6;
+/// Per second: 2 GB in about a day.
+const MIN_WRITER_BYTES: f64 = 20e3;
 /// bcrypt takes a core for a tenth of a second.
 const HEAVY_LOGINS: f64 = 5.0;
 /// A member that uses this much of a core takes part in its host's CPU shortage.
@@ -41,6 +43,10 @@ pub(super) fn heaviest_writer(cluster: &Cluster<'_>) -> Option<String> {
     let (probe, (client, rate)) = probes
         .filter_map(|probe| Some((probe, dominant(probe, &probe.busiest_clients, written)?)))
         .max_by(|a, b| a.1.1.total_cmp(&b.1.1))?;
+    // After an alarm, what is left may be the ordinary clients.
+    if rate < MIN_WRITER_BYTES {
+        return None;
+    }
     let key = dominant(probe, &probe.busiest_keys, written).filter(|(_, own)| *own >= DOMINANT_SHARE * rate);
     let key = key.map(|(key, _)| format!(", mostly to rewrite the key {key}")).unwrap_or_default();
     Some(format!(

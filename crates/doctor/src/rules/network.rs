@@ -255,7 +255,7 @@ pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else if member.change(APPLIED)? > 0.0 {
             (" Entries arrive slowly.".to_owned(), "its bandwidth and disk".to_owned())
         } else {
-            let cause = " No entry arrives, although heartbeats do: large packets are probably lost.";
+            let cause = " It commits no entry: unless its disk hangs, large packets are probably lost.";
             (cause.to_owned(), format!("the MTU between it and the leader with {LARGE_PING}"))
         };
         let advice = format!("Unless it catches up, check {check}. Find heavy writers with `etcdctl top`.");

@@ -184,7 +184,7 @@ fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -
         let lasting = if is_compacted {
             ""
         } else {
-            " Nothing has ever compacted it, so also set --auto-compaction-retention."
+            " Nothing has ever compacted it, so also set or shorten --auto-compaction-retention."
         };
         format!(
             "To discard the history, run {steps}.{lasting} If that is not enough, delete unneeded keys and repeat it, or raise \

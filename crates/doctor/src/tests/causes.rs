@@ -106,6 +106,19 @@ fn a_rare_error_hides_no_timeouts() {
 }
 
 #[test]
+fn a_member_that_keeps_exiting_is_not_to_be_replaced() {
+    let mut evidence = healthy();
+    kill(&mut evidence, 3);
+    report(&mut evidence, 1).events.extend([1000, 6000, 11_000].map(|age_ms| Event {
+        age_ms,
+        kind: "peer-lost".to_owned(),
+        detail: "3".to_owned(),
+    }));
+    assert_first(&evidence, "member-down", "come and gone 3 times");
+    assert!(!first(&evidence).1.contains("etcdctl member"));
+}
+
+#[test]
 fn a_frozen_process_is_told_from_a_host_that_is_gone() {
     let mut evidence = healthy();
     evidence.probes[2]

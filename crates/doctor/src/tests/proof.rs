@@ -332,7 +332,7 @@ fn the_kind_of_connection_error_says_why_a_member_is_absent() {
         });
         let finding = &diagnose(&evidence).findings[0];
         assert!(finding.evidence.contains(meaning), "{finding:?}");
-        assert!(finding.advice.contains("`etcdctl member remove 3`"));
+        assert_eq!(finding.advice.contains("`etcdctl member remove 3`"), error == "connection refused");
     }
 }
 

@@ -115,8 +115,7 @@ impl Auth {
 
     /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
-        // Relaxed is enough: a caller that has waited for an entry's apply is synchronized by that wait.
-        self.inner.enabled.load(Ordering::Relaxed)
+        self.inner.enabled.load(Ordering::Acquire)
     }
 
     /// The auth revision, which increases with each change of a user, role or permission.

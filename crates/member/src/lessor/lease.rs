@@ -52,11 +52,11 @@ impl Lease {
     }
 
     pub fn deadline(&self) -> u64 {
-        self.deadline.load(Ordering::Acquire)
+        self.deadline.load(Ordering::SeqCst)
     }
 
     pub fn set_deadline(&self, deadline: u64) {
-        self.deadline.store(deadline, Ordering::Release);
+        self.deadline.store(deadline, Ordering::SeqCst);
     }
 
     pub fn clear_deadline(&self) {
@@ -86,13 +86,21 @@ impl Lease {
         self.checkpoint_in_flight.store(false, Ordering::Release);
     }
 
-    pub fn begin_checkpoint(&self) {
-        self.checkpoint_in_flight.store(true, Ordering::Release);
+    /// The seconds to checkpoint, unless the lease was just renewed or has expired.
+    ///
+    /// This sets the flag and then reads the deadline, and a renewal does the opposite. So, with sequential consistency,
+    /// either the checkpoint has the new deadline, or the renewal sees it and resets it.
+    pub fn begin_checkpoint(&self, now: Duration) -> Option<i64> {
+        let is_due = |left: &i64| (1..self.ttl).contains(left);
+        Some(self.remaining_seconds_ceil(now)).filter(is_due)?;
+        self.checkpoint_in_flight.store(true, Ordering::SeqCst);
+        // If a renewal came in between, this checkpoint is a reset, whose apply clears the flag.
+        Some(Some(self.remaining_seconds_ceil(now)).filter(is_due).unwrap_or(0))
     }
 
     /// Whether a checkpoint holds, or is about to hold, less than the full TTL.
     pub fn has_checkpoint(&self) -> bool {
-        self.checkpoint_in_flight.load(Ordering::Acquire) || self.checkpointed() > 0
+        self.checkpoint_in_flight.load(Ordering::SeqCst) || self.checkpointed() > 0
     }
 
     pub fn is_expired(&self, now: Duration) -> bool {

@@ -256,11 +256,9 @@ impl Lessor {
         let mut due = Vec::new();
         while due.len() < limit {
             let Some(lease) = queue.pop_due(now) else { break };
-            let left = lease.remaining_seconds_ceil(now);
             // A lease that was just renewed, or has expired, gets no checkpoint and leaves the queue. Only an applied
             // checkpoint or a promotion schedules it again.
-            if left < lease.ttl && left > 0 {
-                lease.begin_checkpoint();
+            if let Some(left) = lease.begin_checkpoint(now) {
                 due.push(LeaseCheckpoint {
                     id: lease.id.0,
                     remaining_ttl: left,

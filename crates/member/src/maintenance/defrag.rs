@@ -14,7 +14,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// The maximum time between two attempts while readers hold pages.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Pages that one step moves: half a megabyte, less than many commits.
+/// Pages of 4 KiB that one step moves: half a megabyte, less than many commits.
 pub const STEP_PAGES: usize = 128;
 /// Free space up to this is left for the next writes.
 pub const MIN_FREE_BYTES: u64 = 1 << 20;

@@ -9,6 +9,16 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// From Kubernetes 1.38 on, a get waits for the watch cache, and a watch asks for no previous values.
+func (r run) readsFromCache() bool { return r.number("minor") >= 38 }
+
+func (r run) watchOptions() []clientv3.OpOption {
+	if r.readsFromCache() {
+		return nil
+	}
+	return []clientv3.OpOption{clientv3.WithPrevKV()}
+}
+
 // kubernetes sends 60% updates of objects of 1 to 20 KB, 10% leased events, 30% linearizable gets and a few 500-key pages.
 // Each member has 60 watch streams, and a compaction runs every 6 s.
 //
@@ -28,8 +38,9 @@ func kubernetes(r run) []figure {
 		update(n)
 	})
 	var events, updated, lease atomic.Int64
+	var caches []*cache
 	for n := range 3 * 60 {
-		watch(client(n), resource(n/3), &events)
+		caches = append(caches, watch(client(n), resource(n/3), &events, r.watchOptions()...))
 	}
 	var history compactor
 	history.compact(client(0))
@@ -65,6 +76,9 @@ func kubernetes(r run) []figure {
 				event := object{key: fmt.Sprint("/registry/events/", n)}
 				err := event.update(client(n), 1000, clientv3.WithLease(clientv3.LeaseID(lease.Load())))
 				check(err == nil, "%v", err)
+			case r.readsFromCache():
+				caches[n%4*3+n/4%3].get()
+				gets.since(start)
 			default:
 				check(len(must(client(n).Get(background, objects[n%len(objects)].key)).Kvs) == 1, "an object is missing")
 				gets.since(start)
@@ -89,7 +103,7 @@ func leases(r run) []figure {
 	nodes := &nodeLeases{cluster: startCluster(r, 3)}
 	defer nodes.Close()
 	for _, m := range nodes.members {
-		watch(m.client, leasePrefix, &nodes.events)
+		watch(m.client, leasePrefix, &nodes.events, r.watchOptions()...)
 	}
 	passed, failed := 0, r.number("rate")
 	// A second try, so that one stall of the machine does not decide.

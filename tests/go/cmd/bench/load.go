@@ -74,25 +74,63 @@ func (o *object) update(client *clientv3.Client, size int, options ...clientv3.O
 	return nil
 }
 
+// A cache follows a prefix as the API server's watch cache does.
+type cache struct {
+	client   *clientv3.Client
+	prefix   string
+	mutex    sync.Mutex
+	changed  *sync.Cond
+	revision int64
+	waiters  atomic.Int64
+}
+
 // watch counts the events under a prefix, and checks that no version of a key is skipped or repeated. Like the API server, it has a
-// stream per resource and asks for previous values.
-func watch(client *clientv3.Client, prefix string, events *atomic.Int64) {
+// stream per resource, and requests progress every 100 ms while a read waits.
+func watch(client *clientv3.Client, prefix string, events *atomic.Int64, options ...clientv3.OpOption) *cache {
 	// A linearizable read first, or a lagging member would also send the events of earlier writes.
-	must(client.Get(background, prefix))
-	responses := clientv3.NewWatcher(client).Watch(client.Ctx(), prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+	c := &cache{client: client, prefix: prefix, revision: must(client.Get(background, prefix)).Header.Revision}
+	c.changed = sync.NewCond(&c.mutex)
+	watcher := clientv3.NewWatcher(client)
+	responses := watcher.Watch(client.Ctx(), prefix, append(options, clientv3.WithPrefix(), clientv3.WithCreatedNotify())...)
 	check((<-responses).Created, "cannot watch %s", prefix)
 	go func() {
 		versions := map[string]int64{}
 		for response := range responses {
 			check(!response.Canceled || client.Ctx().Err() != nil, "the watch of %s was cancelled: %v", prefix, response.Err())
+			revision := response.Header.Revision
 			for _, event := range response.Events {
 				key, version := string(event.Kv.Key), event.Kv.Version
 				check(versions[key] == 0 || versions[key]+1 == version, "a watch saw %s go from version %d to %d", key, versions[key], version)
-				versions[key] = version
+				versions[key], revision = version, event.Kv.ModRevision
 			}
 			events.Add(int64(len(response.Events)))
+			c.mutex.Lock()
+			c.revision = max(c.revision, revision)
+			c.mutex.Unlock()
+			c.changed.Broadcast()
 		}
 	}()
+	go func() {
+		for ; client.Ctx().Err() == nil; time.Sleep(100 * time.Millisecond) {
+			if c.waiters.Load() > 0 {
+				// A request that fails is repeated.
+				_ = watcher.RequestProgress(client.Ctx())
+			}
+		}
+	}()
+	return c
+}
+
+// get is a consistent read from the cache: it asks etcd for the revision, and waits until the watch has reached it.
+func (c *cache) get() {
+	revision := must(c.client.Get(background, c.prefix, clientv3.WithLimit(1))).Header.Revision
+	c.waiters.Add(1)
+	defer c.waiters.Add(-1)
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for c.revision < revision {
+		c.changed.Wait()
+	}
 }
 
 // A compactor compacts to the revision of its previous call, as the API server does every five minutes.

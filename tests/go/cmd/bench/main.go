@@ -31,6 +31,7 @@ Scenarios, with their default options:
   kubernetes,rate=600,seconds=18  the requests of three API servers, per second; the option verify adds 1,000 leases and paged
                                   lists, and fails if a lease is lost or a list is stale
   leases,rate=1000,seconds=4      the highest rate of node Lease updates with a p99 under 50 ms, searched from this rate
+                                  Both imitate Kubernetes 1.38; with minor=37, gets bypass the cache and watches want previous values
   small,seconds=3                 100 clients put and get 256 bytes
   restart,megabytes=600           startup of one member after a clean stop
   etcdctl,calls=20                one etcdctl process per request
@@ -72,8 +73,8 @@ type scenario struct {
 }
 
 var scenarios = map[string]scenario{
-	"kubernetes": {kubernetes, map[string]string{"rate": "600", "seconds": "18"}},
-	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4"}},
+	"kubernetes": {kubernetes, map[string]string{"rate": "600", "seconds": "18", "minor": "38"}},
+	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
 	"small":      {small, map[string]string{"seconds": "3"}},
 	"restart":    {restart, map[string]string{"megabytes": "600"}},
 	"etcdctl":    {etcdctl, map[string]string{"calls": "20"}},
