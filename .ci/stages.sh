@@ -312,7 +312,7 @@ stage_doctor() {
   timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 
-stage chart default test "the Helm chart renders, and refuses wrong values" "" "conda" "python3"
+stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3"
 stage_chart() {
   PATH=$PATH:$cache/kubernetes-helm/bin
   command -v helm || from_conda kubernetes-helm

@@ -42,7 +42,7 @@ clients:
     permission: readwrite
 
 rbac:
-  # At installation, create root and the clients as users, and enable authentication.
+  # At each installation and upgrade, create root and the clients as users, and enable authentication.
   enabled: false
 
 backup:

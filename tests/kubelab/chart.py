@@ -141,6 +141,10 @@ def chart(lab, cache, _):
             voters("store", replicas)
     until("the deletion of two claims", lambda: len(listed("pvc", ".metadata.name")) == 3)
     assert pods <= set(listed("pods", ".metadata.uid")), "scaling has restarted a member"
+    with load.watching("scaling to 0 with kubectl, and back"):
+        first.run("kubectl scale statefulset store --replicas=0; kubectl wait --for=delete pods -l app.kubernetes.io/component=member")
+        first.run("kubectl scale statefulset store --replicas=3")
+        voters("store", 3)
     with load.watching("upgrade with a new flag"):
         ids = voters("store", 3)
         apply("Change values and scale", flags={"max-txn-ops": 256})

@@ -76,9 +76,12 @@ def obstacle(parent):
         return "needs micromamba and apt-get"
     with tempfile.TemporaryDirectory(dir=parent) as directory:
         overlay = f"cd {directory}; mkdir up work top; mount -t overlay -o lowerdir=/usr,upperdir=up,workdir=work none top"
+        devices = "mount -t proc none top; mount -t sysfs none up; mount -t tmpfs none work; cp -a /dev/null work; : >work/null"
+        if shutil.which("ip"):
+            devices += "; ip link add br0 type bridge; ip link add v1 type veth"
         spaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--fork"]
-        refusal = run("unshare", *spaces, "sh", "-ec", f"{overlay}; mount -t proc none top; mount -t sysfs none up", check=False)
-    return f"needs namespaces and overlay mounts: {refusal.splitlines()[0]}" if refusal else ""
+        refusal = run("unshare", *spaces, "sh", "-ec", f"{overlay}; {devices}", check=False)
+    return f"needs namespaces, mounts and devices: {refusal.splitlines()[0]}" if refusal else ""
 
 
 class Host:

@@ -7,6 +7,20 @@ def unit(host, *properties):
     return host.run(f"systemctl show etcd --value {' '.join(f'-p {name}' for name in properties)}").split()
 
 
+def check_process_one(host):
+    """Each command has a handler for SIGTERM before it opens a socket, and then exits with 143."""
+    for command in [
+        "etcdctl watch key",
+        "etcdctl lease keep-alive $(etcdctl lease grant 60 | cut -d' ' -f2)",
+        "etcdctl snapshot save --endpoints=127.0.0.1:1 --dial-timeout=1h file",
+        "etcd gateway start",
+    ]:
+        script = f"""unshare --pid --fork {command} >/dev/null 2>&1 & outer=$!
+            until inner=$(pgrep -P $outer -x 'etcd|etcdctl') && ls -l /proc/$inner/fd | grep -q socket; do sleep 0.1; done
+            kill $inner; wait $outer || echo $?"""
+        assert host.run(script, timeout=60) == "143\n", command
+
+
 def package(lab, *_):
     hosts = [lab.add_host() for _ in range(3)]
     members = ",".join(f"{host.name}=http://{host.address}:2380" for host in hosts)
@@ -30,6 +44,8 @@ def package(lab, *_):
 
     urls = " ".join(f"http://{host.address}:2380" for host in hosts)
     assert "that would remain" in hosts[0].run(f"etcdctl member prune {urls}", check=False)
+    # The member that is down must go first, and learns of that only from its peer.
+    hosts[2].run("systemctl stop etcd")
     for _ in range(2):
         hosts[0].run(f"etcdctl member prune {urls.split(maxsplit=1)[1]}")
     for host in hosts[1:]:
@@ -37,6 +53,7 @@ def package(lab, *_):
         host.run("systemctl start etcd", check=False)
         # A unit that is going to restart is in the state auto-restart.
         until("a final state", lambda host=host: unit(host, "SubState") in (["dead"], ["failed"]), 30)
-        assert unit(host, "ExecMainStatus") == ["0"] and "was removed" in host.run("journalctl -u etcd")
+        assert unit(host, "ExecMainStatus") == ["0"] and "removed" in host.run("journalctl -u etcd")
     assert hosts[0].run("etcdctl get key --print-value-only") == "value\n"
+    check_process_one(hosts[0])
     say("the package starts, restarts after a kill, and stays stopped after a removal")

@@ -29,5 +29,9 @@ fn exit_on_broken_pipe(written: io::Result<()>) -> io::Result<()> {
 
 /// Terminates the process with the signal's default action, so that the parent sees the signal. Returns if that fails.
 pub fn exit_with_signal(signal: i32) {
+    // The kernel would discard the signal.
+    if std::process::id() == 1 {
+        std::process::exit(128 + signal);
+    }
     let _ = signal_hook::low_level::emulate_default_handler(signal);
 }

@@ -56,6 +56,12 @@ pub(super) enum Successor {
 /// Looks up a flag's name, such as `experimental-memory-mlock`.
 pub(super) fn find(name: &str) -> Option<Successor> {
     let name = name.strip_prefix(PREFIX)?;
+    // The spelling of the configuration file.
+    let name = if name == "snapshot-catch-up-entries" {
+        "snapshot-catchup-entries"
+    } else {
+        name
+    };
     if UNPREFIXED.contains(&name) {
         return flags::find(name).map(Successor::Flag);
     }

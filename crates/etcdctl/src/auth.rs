@@ -100,7 +100,7 @@ pub const USER_ADD: Run = |context| Box::pin(user_add(context));
 async fn user_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "user add command requires user name as its argument")?;
     let (flags, argument) = (&context.flags, context.text(0)?);
-    let no_password = flags.flag("no-password");
+    let (no_password, may_exist) = (flags.flag("no-password"), flags.flag("if-not-exists"));
     let (name, password) = match (flags.text("new-user-password"), argument.split_once(':')) {
         _ if no_password => (argument.clone(), String::new()),
         ("", Some(("", _))) => return Err(Exit::arguments("empty user name is not allowed")),
@@ -115,8 +115,10 @@ async fn user_add(mut context: Context) -> Result<(), Exit> {
         options: Some(UserAddOptions { no_password }),
         hashed_password: String::new(),
     };
-    let response = session.client.user_add(&request).await?;
-    print_line(&session, &response, &format!("User {} created", request.name))
+    match session.client.user_add(&request).await {
+        Err(error) if may_exist && error.is(api::Error::UserAlreadyExist) => Ok(()),
+        response => print_line(&session, &response?, &format!("User {} created", request.name)),
+    }
 }
 
 pub const USER_DELETE: Run = |context| Box::pin(user_delete(context));
@@ -209,10 +211,12 @@ pub const ROLE_ADD: Run = |context| Box::pin(role_add(context));
 
 async fn role_add(mut context: Context) -> Result<(), Exit> {
     context.expect(1, "role add command requires role name as its argument")?;
-    let name = context.text(0)?;
+    let (name, may_exist) = (context.text(0)?, context.flags.flag("if-not-exists"));
     let session = context.connect().await?;
-    let response = session.client.role_add(&AuthRoleAddRequest { name: name.clone() }).await?;
-    print_line(&session, &response, &format!("Role {name} created"))
+    match session.client.role_add(&AuthRoleAddRequest { name: name.clone() }).await {
+        Err(error) if may_exist && error.is(api::Error::RoleAlreadyExist) => Ok(()),
+        response => print_line(&session, &response?, &format!("Role {name} created")),
+    }
 }
 
 pub const ROLE_DELETE: Run = |context| Box::pin(role_delete(context));

@@ -231,7 +231,7 @@ async fn perf(mut context: Context) -> Result<(), Exit> {
             tokio::time::sleep(due.min(PERF_DURATION).saturating_sub(started.elapsed())).await;
             due < PERF_DURATION && started.elapsed() < PERF_DURATION
         }) => report,
-        _ = tokio::signal::ctrl_c() => {
+        _ = crate::signals::any_of(crate::signals::INTERRUPT_SIGNALS) => {
             writers.clean_up(&context).await?;
             return Err(Exit::silent(ERROR));
         }

@@ -82,6 +82,7 @@ fn added_commands_keep_etcd_abbreviations() {
         assert_eq!(ROOT.call(&[word.into()]).ok().map(|call| call.path).as_deref(), Some(path));
     }
     assert!(ROOT.call(&["do".into(), "cancel".into()]).is_ok());
+    assert!(ROOT.call(&["member".into(), "pr".into()]).is_ok_and(|call| call.path.ends_with("promote")));
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn flags_match_etcd() {
     let global: BTreeSet<String> = ROOT.persistent.iter().map(line("persistent")).collect();
     assert_eq!(Some(&global), expected.get("(global)"));
     for (path, command) in ours.iter().filter(|(path, _)| !EXTRA_COMMANDS.contains(&path.as_str())) {
-        let flags = command.flags.iter().map(line("local"));
+        let flags = command.flags.iter().filter(|flag| flag.name != "if-not-exists").map(line("local"));
         let flags: BTreeSet<String> = flags.chain(command.persistent.iter().map(line("persistent"))).collect();
         assert_eq!(flags, expected.get(path).cloned().unwrap_or_default(), "{path}");
     }

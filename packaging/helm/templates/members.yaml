@@ -1,6 +1,12 @@
 {{- if and .Values.rbac.enabled (not .Values.tls.clients) }}
 {{- fail "rbac.enabled needs tls.clients, because the users are the certificates' common names" }}
 {{- end }}
+{{- range untilStep (int .Values.replicas) 7 1 }}
+{{- $claim := printf "data-%s-%d" $.Release.Name . }}
+{{- if and $.Release.IsInstall (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim) }}
+{{- fail (printf "the claim %s is left from a larger cluster: install with its replicas, and then scale down" $claim) }}
+{{- end }}
+{{- end }}
 {{- if gt (len .Release.Name) 52 }}
 {{- fail "a StatefulSet's name, and so the release's, may have at most 52 characters" }}
 {{- end -}}
@@ -20,7 +26,7 @@ data:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -31,15 +37,13 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-members
   replicas: {{ .Values.replicas }}
   # A cluster forms only when all of its members run.
   podManagementPolicy: Parallel
-  # A removed member's data can never start again.
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Delete}
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template:

@@ -1,12 +1,12 @@
-{{- /* A restored cluster has its users already. */}}
-{{- if and .Values.rbac.enabled (not .Values.restore.from) -}}
+{{- if .Values.rbac.enabled -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ .Release.Name }}-rbac
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: post-install
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 20
@@ -15,15 +15,13 @@ spec:
       labels: {{ toJson .Values.podLabels }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
-      # No step can be repeated, and this restarts only the one that failed.
       restartPolicy: OnFailure
       initContainers:
-        {{- include "quorate.etcdctl" (list . "wait" "endpoint" "health") | nindent 8 }}
-        {{- include "quorate.etcdctl" (list . "root" "user" "add" "root" "--no-password") | nindent 8 }}
+        {{- include "quorate.etcdctl" (list . "root" "user" "add" "root" "--no-password" "--if-not-exists") | nindent 8 }}
         {{- range .Values.clients }}
         {{- $permit := list "role" "grant-permission" "--prefix" "--" .name (default "readwrite" .permission) (default "" .prefix) }}
-        {{- include "quorate.etcdctl" (list $ (print "user-" .name) "user" "add" .name "--no-password") | nindent 8 }}
-        {{- include "quorate.etcdctl" (list $ (print "role-" .name) "role" "add" .name) | nindent 8 }}
+        {{- include "quorate.etcdctl" (list $ (print "user-" .name) "user" "add" .name "--no-password" "--if-not-exists") | nindent 8 }}
+        {{- include "quorate.etcdctl" (list $ (print "role-" .name) "role" "add" .name "--if-not-exists") | nindent 8 }}
         {{- include "quorate.etcdctl" (concat (list $ (print "permit-" .name)) $permit) | nindent 8 }}
         {{- include "quorate.etcdctl" (list $ (print "grant-" .name) "user" "grant-role" .name .name) | nindent 8 }}
         {{- end }}

@@ -1,6 +1,10 @@
 {{- /* Only the first member is restored, once, and the others join it. An init container would restore again whenever a
 volume is lost, and so bring back old data under the ID of a running member. */}}
 {{- if and .Values.restore.from .Release.IsInstall }}
+{{- /* Every namespace has this ConfigMap. A tool that cannot see it would run the hooks at each sync. */}}
+{{- if not (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") }}
+{{- fail "restore.from needs `helm install` into an existing namespace, and does not work with `helm template`" }}
+{{- end }}
 {{- range until 7 }}
 {{- $claim := printf "data-%s-%d" $.Release.Name . }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}

@@ -23,4 +23,23 @@ spec:
       restartPolicy: Never
       containers: {{- include "quorate.etcdctl" $command | nindent 8 }}
       volumes: {{- include "quorate.rootVolume" . | nindent 8 }}
+{{- range untilStep (int .Values.replicas) $running 1 }}
+---
+# A removed member's data can never start again. Helm deletes the claim of this name to make way for the hook, and then
+# the hook itself. The StatefulSet's own retention policy would also delete claims after `kubectl scale` or a rollback.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $.Release.Name }}-{{ . }}
+  annotations:
+    helm.sh/hook: post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  accessModes: [ReadWriteOnce]
+  storageClassName: ""
+  selector:
+    matchLabels: {quorate/no-such-volume: "true"}
+  resources:
+    requests: {storage: "1"}
+{{- end }}
 {{- end }}

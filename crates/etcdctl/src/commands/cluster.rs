@@ -103,6 +103,7 @@ With --write-out=simple the columns are: ID, status, name, peer URLs, client URL
 
 A URL that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
 is healthy.",
+            is_unabbreviated: true,
             run: Some(replace::prune::MEMBER_PRUNE),
             ..Command::new("prune <peerURL>...", "Removes the members with these peer URLs")
         },

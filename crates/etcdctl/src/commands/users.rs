@@ -29,6 +29,7 @@ pub const USER: Command<Run> = Command {
     commands: &[
         Command {
             flags: &[
+                switch("if-not-exists", "succeed and change nothing if the user exists"),
                 flag(
                     "interactive",
                     Kind::Bool,
@@ -83,6 +84,7 @@ pub const ROLE: Command<Run> = Command {
     group: AUTHENTICATION,
     commands: &[
         Command {
+            flags: &[switch("if-not-exists", "succeed and change nothing if the role exists")],
             run: Some(auth::ROLE_ADD),
             ..Command::new("add <role name>", "Adds a role")
         },

@@ -57,7 +57,14 @@ async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
     };
     let is_named = |member: &Member| member.peer_ur_ls.iter().any(|url| urls.contains(url));
     let (leaving, staying): (Vec<Member>, Vec<Member>) = members.into_iter().partition(is_named);
-    let Some(member) = leaving.first() else { return Ok(Step::Done) };
+    let Some(mut member) = leaving.first() else { return Ok(Step::Done) };
+    // A voter that is down goes first, because the quorum may depend on the others until then.
+    for voter in leaving.iter().filter(|member| !member.is_learner) {
+        if !is_healthy(session, voter).await {
+            member = voter;
+            break;
+        }
+    }
     let mut healthy = Vec::new();
     for voter in staying.iter().filter(|member| !member.is_learner) {
         if is_healthy(session, voter).await {
