@@ -35,10 +35,11 @@ controlPlaneEndpoint: {SWITCH}:6443
 dns: {{disabled: true}}
 proxy: {{disabled: true}}
 """
-# The hosts cannot read their kernel's configuration.
+# The hosts cannot read their kernel's configuration, and the cluster has no CoreDNS.
 KUBEADM = """#!/bin/sh
+missing=SystemVerification,NumCPU,CoreDNSUnsupportedPlugins,CoreDNSMigration
 case "$1 $2" in
-  "init --config" | join* | "upgrade apply" | "upgrade node") set -- "$@" --ignore-preflight-errors=SystemVerification,NumCPU ;;
+  "init --config" | join* | "upgrade apply" | "upgrade node") set -- "$@" "--ignore-preflight-errors=$missing" ;;
 esac
 exec /lab/VERSION/kubeadm "$@"
 """

@@ -43,7 +43,7 @@ def package(lab, *_):
     assert hosts[1].run("etcdctl get key --print-value-only") == "value\n"
 
     urls = " ".join(f"http://{host.address}:2380" for host in hosts)
-    assert "that would remain" in hosts[0].run(f"etcdctl member prune {urls}", check=False)
+    assert "no voter would remain" in hosts[0].run(f"etcdctl member prune {urls}", check=False)
     # The member that is down must go first, and learns of that only from its peer.
     hosts[2].run("systemctl stop etcd")
     for _ in range(2):

@@ -18,10 +18,11 @@ PROGRAMS = {
     "minio": ["minio-server"],
 }
 PACKAGES = ["containerd", "runc", "containernetworking-plugins"]
+# kubeadm checks that a job which runs `pause -v` completes.
 PAUSE = """#include <signal.h>
 #include <unistd.h>
 static void end(int signal) { _exit(0); }
-int main() { signal(SIGTERM, end); signal(SIGCHLD, SIG_IGN); for (;;) pause(); }"""
+int main(int count, char **_) { if (count > 1) return 0; signal(SIGTERM, end); signal(SIGCHLD, SIG_IGN); for (;;) pause(); }"""
 
 
 def fetch(cache, names):
@@ -66,7 +67,7 @@ def write_image(file, names, config, layers, files):
 
 
 def image(file, names, *programs):
-    settings = {"Env": ["PATH=/usr/local/bin"], "Cmd": [programs[0].name], "WorkingDir": "/"}
+    settings = {"Env": ["PATH=/usr/local/bin"], "Entrypoint": [programs[0].name], "WorkingDir": "/"}
     config = {"architecture": "amd64", "os": "linux", "config": settings, "rootfs": {"type": "layers", "diff_ids": []}}
     write_image(file, names, config, [], {f"usr/local/bin/{it.name}": it for it in programs} | libraries(programs))
 

@@ -172,6 +172,19 @@ mod tests {
     }
 
     #[test]
+    fn the_version_limit_applies_beside_a_configuration_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let flag = format!("--config-file={}", file.path().display());
+        for (text, limit) in [("name: a", "3.5"), ("max-cluster-version: 3.6", "3.6")] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(
+                load(&[&flag], &[("ETCD_MAX_CLUSTER_VERSION", "3.5")]).unwrap().max_cluster_version,
+                limit
+            );
+        }
+    }
+
+    #[test]
     fn invalid_values_and_unknown_names_are_refused() {
         for flag in [
             "--experimental-enable-v2v3=/v2",

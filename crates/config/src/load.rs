@@ -154,11 +154,17 @@ fn resolve(line: &mut CommandLine, environment: &[(String, String)]) -> Result<(
     if file.is_empty() {
         from_command_line(config, &line.former, environment)?;
     } else {
+        let limit = Some(config.max_cluster_version.clone()).filter(|limit| !limit.is_empty());
+        let limit = limit.or_else(|| variable("ETCD_MAX_CLUSTER_VERSION"));
         let contents = yaml::read(&file).inspect_err(|error| error.log_location(&file))?;
         config.clone_from(&contents.config);
         config.config_file.clone_from(&file);
         // The command line is otherwise ignored, but a flag there counts as a repetition of the file's setting.
         config.repeated.clone_from(&given);
+        // The only setting that applies beside a file, because a cluster version that has risen cannot be taken back.
+        if let Some(limit) = limit.filter(|_| !config.is_set("max-cluster-version")) {
+            config.max_cluster_version = limit;
+        }
         let checked = validate::check(config);
         contents.warn(&file);
         for flag in ["audit-log", "backup-to"] {

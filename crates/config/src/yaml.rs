@@ -342,6 +342,12 @@ impl Contents {
                 let line = node.line;
                 deferred.texts.insert(flag.name, (text(node, name, "string")?, line));
             }
+            (Bind::Text(slot), _)
+                if name == "max-cluster-version"
+                    && let Value::Float(version) = node.value =>
+            {
+                *slot(config) = version.to_string();
+            }
             (Bind::Text(slot) | Bind::Choice(_, slot), _) => *slot(config) = text(node, name, "string")?,
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,
             (Bind::Int(slot), _) => *slot(config) = number(&node, name, "int")?,

@@ -82,7 +82,10 @@ fn added_commands_keep_etcd_abbreviations() {
         assert_eq!(ROOT.call(&[word.into()]).ok().map(|call| call.path).as_deref(), Some(path));
     }
     assert!(ROOT.call(&["do".into(), "cancel".into()]).is_ok());
-    assert!(ROOT.call(&["member".into(), "pr".into()]).is_ok_and(|call| call.path.ends_with("promote")));
+    assert!(
+        ROOT.call(&["member".into(), "pr".into()])
+            .is_ok_and(|call| call.path.ends_with("promote"))
+    );
 }
 
 #[test]

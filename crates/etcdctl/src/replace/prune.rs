@@ -28,24 +28,36 @@ async fn member_prune(mut context: Context) -> Result<(), Exit> {
     if session.printer().format != Format::Simple {
         return Err(session.printer().unsupported());
     }
-    let mut deadline = Instant::now() + TIMEOUT;
+    let (mut deadline, mut removed) = (Instant::now() + TIMEOUT, Vec::new());
     loop {
         match remove_one(&session, &urls).await? {
             Step::Done => break,
-            Step::Removed => deadline = Instant::now() + TIMEOUT,
+            Step::Removed { peer_urls, is_last } => {
+                removed.extend(peer_urls);
+                // The endpoint may have been that member.
+                if is_last {
+                    break;
+                }
+                deadline = Instant::now() + TIMEOUT;
+            }
             Step::Failed(error) if is_transient(&error) && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Step::Failed(error) => return Err(error.into()),
         }
     }
-    print_line("No member has one of these peer URLs.");
+    for url in urls.iter().filter(|url| !removed.contains(url)) {
+        print_line(&format!(
+            "Skipped {}: no member has that peer URL.",
+            compat::strconv::printable(url)
+        ));
+    }
     Ok(())
 }
 
 enum Step {
     Done,
-    Removed,
+    Removed { peer_urls: Vec<String>, is_last: bool },
     Failed(api::Status),
 }
 
@@ -73,7 +85,10 @@ async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
     }
     // Each single removal could be allowed, and the last one still leave no margin or no quorum.
     let voters = staying.iter().filter(|member| !member.is_learner).count();
-    if healthy.is_empty() || healthy.len() < voters {
+    if voters == 0 {
+        return Err(Exit::new(ERROR, "no voter would remain"));
+    }
+    if healthy.len() < voters {
         let text = format!("only {} of the {voters} voters that would remain are healthy", healthy.len());
         return Err(Exit::new(ERROR, text));
     }
@@ -101,7 +116,10 @@ async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
             display_name(member)
         )),
     }
-    Ok(Step::Removed)
+    Ok(Step::Removed {
+        peer_urls: member.peer_ur_ls.clone(),
+        is_last: leaving.len() == 1,
+    })
 }
 
 async fn is_healthy(session: &Session, member: &Member) -> bool {
