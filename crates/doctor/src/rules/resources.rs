@@ -24,7 +24,9 @@ pub(super) fn disk_space(cluster: &Cluster<'_>) -> Vec<Finding> {
     let check = |member: &Member<'_>, dir: &str| {
         let value = |name: &str| member.last(&format!("quorate_disk_{name} dir={dir}"));
         let (free, total) = (value("available_bytes")?, value("size_bytes").filter(|total| *total > 0.0)?);
-        let left = value("fill_bytes_per_second").filter(|rate| *rate > 0.0).map(|rate| free / rate);
+        // New members grow quickly until they purge their WAL, so a file system that is mostly free has no forecast.
+        let rate = value("fill_bytes_per_second").filter(|rate| *rate > 0.0 && free < total / 2.0);
+        let left = rate.map(|rate| free / rate);
         let severity = if free < CRITICAL_FREE_BYTES {
             Severity::Critical
         } else if free < (LOW_FREE.0 * total).min(LOW_FREE.1) || left.is_some_and(|left| left < FORECAST_SECONDS) {
