@@ -6,6 +6,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::quorate::*;
 use http2::{Encoded, Metadata};
 use prost::Message;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use serde_json::json;
 
 use crate::{auth, tls};
@@ -264,29 +265,23 @@ async fn a_member_without_a_quorum_responds_only_to_the_doctor() {
 #[tokio::test]
 async fn a_member_without_a_quorum_completes_no_tls_handshake() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(dir.path(), Some(testkit::certificates::TestCa::new()));
+    let ca = testkit::certificates::TestCa::new();
+    ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let mut cluster = Cluster::start(dir.path(), Some(ca));
     cluster.put(0, "key", "value").await;
     (0..3).for_each(|index| cluster.kill(index));
     cluster.restart(0);
-    let is_running = async || testkit::wait::ensure(cluster.log(0).contains("pre-candidate"), "Raft does not run");
-    until(is_running, || cluster.log(0)).await;
     let config = cluster.tls.as_ref().unwrap().client(Some("member"));
     let handshake = async |protocols: &[&str]| {
         let mut config = config.clone();
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let socket = tokio::net::TcpStream::connect(("127.0.0.1", cluster.specs[0].client_port))
-            .await
-            .unwrap();
+        let socket = tokio::net::TcpStream::connect(("127.0.0.1", cluster.specs[0].client_port)).await?;
         let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
         connector.connect("127.0.0.1".try_into().unwrap(), socket).await.map(drop)
     };
-    assert!(
-        tokio::time::timeout(std::time::Duration::from_secs(1), handshake(&["http/1.1"]))
-            .await
-            .is_err()
-    );
-    let as_doctor = tokio::time::timeout(WAIT_TIMEOUT, handshake(&["http/1.1", api::STARTING_MARK])).await;
-    as_doctor.unwrap().unwrap();
+    until(async || handshake(&["http/1.1", api::STARTING_MARK]).await, || cluster.log(0)).await;
+    let ordinary = tokio::time::timeout(std::time::Duration::from_secs(1), handshake(&["http/1.1"])).await;
+    assert!(ordinary.is_err(), "{ordinary:?}");
 }
 
 #[tokio::test]

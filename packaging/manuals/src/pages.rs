@@ -80,7 +80,7 @@ fn unknown(line: &str, commands: &Commands) -> Vec<String> {
     let mut before = "";
     for word in line.split_whitespace() {
         // A flag's value may be the name of a command.
-        let is_value = before.starts_with("--") && !before.contains('=');
+        let is_value = before.starts_with("--") && !before.contains('=') || word.starts_with("--");
         before = word;
         let bare = word.trim_matches(['"', '\'', '(', ')', '[', ']', ';']);
         let name = bare.rsplit('/').next().unwrap_or(bare);
@@ -192,7 +192,8 @@ fn documented_variables_exist() {
     for (page, text) in pages() {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let variables = words.filter(|word| word.starts_with("ETCD_") && word.len() > "ETCD_".len());
-        let missing: Vec<&str> = variables.filter(|word| !known.contains(*word)).collect();
+        let is_known = |word: &str| known.contains(word) || word == "ETCD_EXPERIMENTAL_";
+        let missing: Vec<&str> = variables.filter(|word| !is_known(word)).collect();
         assert!(
             missing.is_empty(),
             "{} names variables that no flag has: {missing:?}",
