@@ -285,6 +285,22 @@ async fn a_member_without_a_quorum_completes_no_tls_handshake() {
 }
 
 #[tokio::test]
+async fn waiting_clients_do_not_keep_the_doctor_from_a_starting_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "key", "value").await;
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.specs[0].shell = Some("ulimit -n 300".into());
+    cluster.restart(0);
+    let endpoint = format!("127.0.0.1:{}", cluster.specs[0].client_port);
+    let request = format!("GET /metrics?{} HTTP/1.0", api::STARTING_MARK);
+    let responds = || http(&endpoint, &request).is_some_and(|text| text.contains("200 OK"));
+    until(async || ensure(responds(), "no response"), || cluster.log(0)).await;
+    let _waiting = Vec::from_iter((0..200).map(|_| std::net::TcpStream::connect(&endpoint).unwrap()));
+    assert!(responds(), "{}", cluster.log(0));
+}
+
+#[tokio::test]
 async fn a_report_has_the_errors_of_handlers_and_of_the_transport() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("max-request-bytes", "1000")]);

@@ -19,15 +19,19 @@ const MAX_WAIT: Duration = Duration::from_secs(120);
 const PEEKS: usize = 20;
 const PEEK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Completes when the member is ready, or the connection has turned out to be the doctor's.
-pub(crate) async fn hold(incoming: &Incoming, is_ready: watch::Receiver<bool>) {
-    for _ in 0..PEEKS {
-        if *is_ready.borrow() || incoming.has_sent(api::STARTING_MARK) {
-            return;
+/// Waits until the member is ready, or the connection has turned out to be the doctor's. Returns false if the
+/// connection must give its slot to a newer one.
+pub(crate) async fn hold(incoming: &mut Incoming, is_ready: watch::Receiver<bool>) -> bool {
+    let mut peeks = 0;
+    while !*is_ready.borrow() && !incoming.has_sent(api::STARTING_MARK) {
+        peeks += 1;
+        tokio::select! {
+            () = wait(is_ready.clone()) => {}
+            () = tokio::time::sleep(PEEK_INTERVAL), if peeks < PEEKS => {}
+            () = incoming.evicted() => return false,
         }
-        let _ = tokio::time::timeout(PEEK_INTERVAL, wait(is_ready.clone())).await;
     }
-    wait(is_ready).await;
+    true
 }
 
 /// Completes when the member is ready.

@@ -170,14 +170,17 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn serve<S: http2::Service>(connection: NewConnection<S>, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
     let NewConnection {
-        incoming,
+        mut incoming,
         mut listener_config,
         is_ready,
     } = connection;
     if let Some(is_ready) = &is_ready {
-        tokio::select! {
-            () = starting::hold(&incoming, is_ready.clone()) => {}
-            () = starting::abandoned(Some(is_ready.clone()), shutdown.clone()) => return Ok(()),
+        let is_served = tokio::select! {
+            is_served = starting::hold(&mut incoming, is_ready.clone()) => is_served,
+            () = starting::abandoned(Some(is_ready.clone()), shutdown.clone()) => false,
+        };
+        if !is_served {
+            return Ok(());
         }
     }
     let Some(established) = incoming.handshake(&listener_config.admission, &mut shutdown).await else {

@@ -118,6 +118,10 @@ impl ConnectionSlot {
         if !self.shared.evicts_any {
             return std::future::pending().await;
         }
+        self.eviction().await;
+    }
+
+    pub(crate) async fn eviction(&mut self) {
         let _ = (&mut self.eviction).await;
     }
 }

@@ -124,6 +124,11 @@ impl Incoming {
         head[..peeked].windows(mark.len()).any(|part| part == mark.as_bytes())
     }
 
+    /// Completes when the connection must close to free its slot. Do not begin a handshake after that.
+    pub async fn evicted(&mut self) {
+        self.slot.eviction().await;
+    }
+
     /// Returns the raw stream and its slot, without a handshake. Call this on the runtime that will serve the
     /// connection.
     ///
