@@ -1,6 +1,6 @@
 //! The errors that clients currently get, each with its last example.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use api::Error;
@@ -78,12 +78,26 @@ pub(crate) fn redact(failure: &mut Failure) {
     failure.key.clear();
     failure.address.clear();
     if failure.method.ends_with("-connection") {
-        // A handshake's error has its names and addresses in quotes.
-        failure.error = Vec::from_iter(failure.error.split('"').step_by(2)).join("...");
+        failure.error = without_names(&failure.error);
     } else if !Error::ALL.iter().any(|error| error.message() == failure.error) {
         // Other errors can name a prefix or a user.
         failure.error = "see its log".to_owned();
     }
+}
+
+/// Removes the host names and addresses from a handshake's error, and keeps the words by which the doctor classifies it.
+fn without_names(error: &str) -> String {
+    let mut text = Vec::from_iter(error.split('"').step_by(2)).join("...");
+    for lead in ["valid for ", "lookup "] {
+        if let Some(at) = text.find(lead) {
+            text.replace_range(at + lead.len().., "...");
+        }
+    }
+    let is_address = |word: &str| {
+        let word = word.trim_start_matches('(').trim_end_matches([',', ':', ')']);
+        word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok()
+    };
+    Vec::from_iter(text.split(' ').map(|word| if is_address(word) { "..." } else { word })).join(" ")
 }
 
 #[cfg(test)]
@@ -116,6 +130,20 @@ mod tests {
         assert_eq!(streaks(250)[0].1, 1);
         (0..100).for_each(|length| add(&failures, 251, &"x".repeat(length)));
         assert_eq!(streaks(251).len(), MAX_KINDS);
+    }
+
+    #[test]
+    fn a_handshake_error_loses_its_unquoted_names() {
+        for (error, public) in [
+            ("certificate is valid for a.example, not 10.9.9.9", "certificate is valid for ..."),
+            (
+                "cannot validate certificate for ::1 because",
+                "cannot validate certificate for ... because",
+            ),
+            ("does not match (lookup a.example: no such host)", "does not match (lookup ..."),
+        ] {
+            assert_eq!(without_names(error), public);
+        }
     }
 
     #[test]
