@@ -10,6 +10,7 @@ const CRITICAL_FREE_BYTES: f64 = 128e6;
 /// Less free space is a warning: this share of the file system, but at most this many bytes.
 const LOW_FREE: (f64, f64) = (0.1, 2e9);
 const FORECAST_SECONDS: f64 = 4.0 * 3600.0;
+const SHORT_FORECAST_SECONDS: f64 = 1800.0;
 const NEARLY_USED: f64 = 0.8;
 /// Both implementations keep at least this many descriptors from clients.
 const RESERVED_FILES: f64 = 150.0;
@@ -24,9 +25,9 @@ pub(super) fn disk_space(cluster: &Cluster<'_>) -> Vec<Finding> {
     let check = |member: &Member<'_>, dir: &str| {
         let value = |name: &str| member.last(&format!("quorate_disk_{name} dir={dir}"));
         let (free, total) = (value("available_bytes")?, value("size_bytes").filter(|total| *total > 0.0)?);
-        // New members grow quickly until they purge their WAL, so a file system that is mostly free has no forecast.
-        let rate = value("fill_bytes_per_second").filter(|rate| *rate > 0.0 && free < total / 2.0);
-        let left = rate.map(|rate| free / rate);
+        // New members grow quickly until they purge their WAL, so only a short forecast counts while most is free.
+        let left = value("fill_bytes_per_second").filter(|rate| *rate > 0.0).map(|rate| free / rate);
+        let left = left.filter(|left| free < total / 2.0 || *left < SHORT_FORECAST_SECONDS);
         let severity = if free < CRITICAL_FREE_BYTES {
             Severity::Critical
         } else if free < (LOW_FREE.0 * total).min(LOW_FREE.1) || left.is_some_and(|left| left < FORECAST_SECONDS) {

@@ -23,7 +23,7 @@ fn each_resource_is_reported_only_near_its_end() {
         [disk(5e9, 1e3), disk(1e9, 0.0), disk(5e9, 1e6)],
         ["", "disk-nearly-full m2", "disk-nearly-full m2"]
     );
-    assert_eq!(disk(9e10, 1e7), "");
+    assert_eq!([disk(9e10, 1e7), disk(9e10, 1e8)], ["", "disk-nearly-full m2"]);
     let files = |used| found_with(&[("process_open_fds", [used; 2]), ("process_max_fds", [1024.0; 2])]);
     assert_eq!([files(600.0), files(720.0)], ["", "descriptors-nearly-used m2"]);
     let memory = |limit| {
