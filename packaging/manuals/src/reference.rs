@@ -53,7 +53,8 @@ fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = (Option<char>, [
 fn flags() -> String {
     let mut page = format!(
         "# Server flags\n\n{NOTICE}\n\nEach member flag has an environment variable: `--data-dir` is `ETCD_DATA_DIR`. With \
-         `--config-file`, all other flags and variables are ignored. The proxies read flags only.\n"
+         `--config-file`, all other flags and variables except `--max-cluster-version` are ignored. The proxies \
+         read flags only.\n"
     );
     for (group, flags) in GROUPS {
         let current = flags.iter().filter(|flag| !matches!(flag.bind, Bind::Removed));

@@ -31,7 +31,7 @@ pub fn page() -> String {
     );
     page.paragraph(
         "Each flag can also be set with an environment variable, but not with both. With a YAML configuration \
-         file (--config-file), all other flags and variables are ignored.",
+         file (--config-file), all other flags and variables except --max-cluster-version are ignored.",
     );
     page.section("Options");
     for (group, flags) in GROUPS {

@@ -94,7 +94,8 @@ pub(super) const CONFIG: &[Flag] = &[
         "config-file",
         Text(|c| &mut c.config_file),
         "",
-        "YAML configuration file. If set, all other flags and environment variables are ignored.",
+        "YAML configuration file. If set, all other flags and environment variables are ignored, except \
+         --max-cluster-version.",
     )
     .no_yaml(),
     flag("version", Bool(|c| &mut c.print_version), "false", "Print the version and exit.").no_yaml(),
