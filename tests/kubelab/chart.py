@@ -137,6 +137,9 @@ def chart(lab, cache, _):
     pods = set(listed("pods", ".metadata.uid"))
     for replicas in (5, 3):
         with load.watching(f"scaling to {replicas}"):
+            if replicas == 3:
+                # As for a change of `storage`. The chart must then learn the old size from the claims.
+                first.run("kubectl delete statefulset store --cascade=orphan")
             apply("Change values and scale", replicas=replicas)
             voters("store", replicas)
     until("the deletion of two claims", lambda: len(listed("pvc", ".metadata.name")) == 3)
@@ -166,7 +169,8 @@ def chart(lab, cache, _):
     first.run("kubectl exec restored-0 -- etcdctl snapshot save /var/lib/etcd/final.db; helm uninstall restored --wait")
     for host in lab.hosts:
         host.run("find /var/volumes -name final.db -exec chown 1001:1001 {} + -exec chmod 644 {} +")
-    page.run(first, "Move from the Bitnami chart", claim="data-restored-0")
+    values.clear()
+    apply("Move from the Bitnami chart", restore={"claim": "data-restored-0", "from": "final.db"}, tls={"clients": False})
     voters("moved", 3)
     assert first.run("kubectl exec moved-2 -- etcdctl get moved --print-value-only") == "yes\n"
     say("restored from a snapshot in another release's volume")

@@ -44,6 +44,7 @@ def package(lab, *_):
 
     urls = " ".join(f"http://{host.address}:2380" for host in hosts)
     assert "no voter would remain" in hosts[0].run(f"etcdctl member prune {urls}", check=False)
+    assert "only 2 would remain" in hosts[0].run(f"etcdctl member prune --min-voters=3 {urls.split()[2]}", check=False)
     # The member that is down must go first, and learns of that only from its peer.
     hosts[2].run("systemctl stop etcd")
     for _ in range(2):

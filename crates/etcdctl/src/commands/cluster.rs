@@ -104,6 +104,12 @@ With --write-out=simple the columns are: ID, status, name, peer URLs, client URL
 A URL that no member has is skipped, so the command can be repeated. It stops unless every voter that would remain
 is healthy.",
             is_unabbreviated: true,
+            flags: &[flag(
+                "min-voters",
+                Kind::Uint,
+                "1",
+                "remove nothing unless at least this many voters would remain",
+            )],
             run: Some(replace::prune::MEMBER_PRUNE),
             ..Command::new("prune <peerURL>...", "Removes the members with these peer URLs")
         },

@@ -24,13 +24,14 @@ async fn member_prune(mut context: Context) -> Result<(), Exit> {
     if let Some(other) = urls.iter().find(|url| !url.contains("://")) {
         return Err(Exit::arguments(format!("{} is not a peer URL", compat::strconv::quote(other))));
     }
+    let min_voters = context.flags.uint("min-voters");
     let session = context.connect().await?;
     if session.printer().format != Format::Simple {
         return Err(session.printer().unsupported());
     }
     let (mut deadline, mut removed) = (Instant::now() + TIMEOUT, Vec::new());
     loop {
-        match remove_one(&session, &urls).await? {
+        match remove_one(&session, &urls, min_voters).await? {
             Step::Done => break,
             Step::Removed { peer_urls, is_last } => {
                 removed.extend(peer_urls);
@@ -61,7 +62,7 @@ enum Step {
     Failed(api::Status),
 }
 
-async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
+async fn remove_one(session: &Session, urls: &[String], min_voters: u64) -> Result<Step, Exit> {
     let client = session.timed_client().unobserved();
     let members = match client.member_list(&MemberListRequest { linearizable: true }).await {
         Ok(response) => response.members,
@@ -87,6 +88,11 @@ async fn remove_one(session: &Session, urls: &[String]) -> Result<Step, Exit> {
     let voters = staying.iter().filter(|member| !member.is_learner).count();
     if voters == 0 {
         return Err(Exit::new(ERROR, "no voter would remain"));
+    }
+    if (voters as u64) < min_voters {
+        let text =
+            format!("--min-voters is {min_voters}, but only {voters} would remain; wait until learners are promoted");
+        return Err(Exit::new(ERROR, text));
     }
     if healthy.len() < voters {
         let text = format!("only {} of the {voters} voters that would remain are healthy", healthy.len());
