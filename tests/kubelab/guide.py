@@ -15,8 +15,9 @@ def is_ours(host):
 
 
 def cluster_version(host):
-    metrics = host.run("curl -sf 127.0.0.1:2381/metrics")
-    return re.search(r'^etcd_cluster_version\{cluster_version="(.*)"\} 1', metrics, re.MULTILINE)[1]
+    # A member of etcd 3.6 that has joined through a snapshot lacks the metric.
+    fetch = "curl -sf --cacert $ETCDCTL_CACERT --cert $ETCDCTL_CERT --key $ETCDCTL_KEY $ETCDCTL_ENDPOINTS/version"
+    return json.loads(host.run(FUNCTIONS + fetch))["etcdcluster"].removesuffix(".0")
 
 
 def check_members(cluster):
