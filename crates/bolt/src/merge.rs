@@ -16,8 +16,8 @@ use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
 const FILL: f32 = 0.9;
 /// A merge must save at least one page in this many.
 const MIN_SAVING_DIVISOR: usize = 16;
-/// A step ends after it has examined this many leaves.
-const MAX_LEAVES_PER_STEP: usize = 4096;
+/// A step ends after it has examined this many bytes of leaves.
+const MAX_BYTES_PER_STEP: usize = 16 << 20;
 
 /// The position of the merge pass: everything before this key of this top-level bucket has been examined.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl WriteTx<'_> {
         let tx = ReadTx { version };
         let mut room = self.writer.freelist.free_pages().saturating_sub(PATH_PAGES);
         let (mut merged, mut examined) = (0, 0);
-        while merged < max_pages && examined < MAX_LEAVES_PER_STEP {
+        while merged < max_pages && examined * tx.page_size() < MAX_BYTES_PER_STEP {
             let Some(bucket) = position.bucket(&tx)? else { break };
             let max_leaves = room.min(max_pages.max(8)) as usize;
             if max_leaves < 2 {
