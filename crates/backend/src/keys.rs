@@ -1,7 +1,7 @@
 //! Lookups of revisions in the `key` bucket of one view.
 
 use crate::checksums::{self, Position};
-use crate::{BackendError, ReadView, RevisionKey, Value};
+use crate::{BackendError, ReadView, RecordSum, RevisionKey, Value};
 
 /// Reads bucket `key` of one view.
 #[derive(Clone, Copy)]
@@ -78,6 +78,9 @@ impl<'v> KeyReader<'v> {
 /// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
 const MAX_FORWARD_STEPS: i64 = 8;
 
+/// A cursor that steps forward reads ahead, which is wasted on the rest of a record that is larger than this.
+const MAX_STEPPED_BYTES: u32 = 8 << 10;
+
 /// Reads the `key` bucket of one view. It is fastest in ascending order, because it finds a nearby revision from the
 /// previous one.
 pub struct AscendingReader<'v> {
@@ -93,8 +96,31 @@ impl<'v> AscendingReader<'v> {
         if let Some(found) = self.keys.find_pending(key) {
             return Ok(found);
         }
+        let value = self.find(key);
+        self.keys.checked(key, value, &mut self.checksums)
+    }
+
+    /// As [`AscendingReader::get`], but reads and verifies only [the header](crate::Checksums::header). The rest of the
+    /// value may be corrupt.
+    pub fn get_header(&mut self, record: &RecordSum) -> Result<Option<Value<'v>>, BackendError> {
+        if let Some(found) = self.keys.find_pending(record.at) {
+            return Ok(found);
+        }
+        let value = if record.len > MAX_STEPPED_BYTES {
+            record.at.with_bytes(|key| self.keys.bucket.get(key))
+        } else {
+            self.find(record.at)
+        };
+        let value = value.map_err(|error| self.keys.view.damaged(error))?;
+        if let Some(checks) = self.keys.view.checks() {
+            checks.compare_header(Position::of(record.at), value)?;
+        }
+        Ok(value.map(Value::Stored))
+    }
+
+    fn find(&mut self, key: RevisionKey) -> Result<Option<&'v [u8]>, bolt::PageError> {
         let near = |last: RevisionKey| last < key && key.revision.main - last.revision.main <= MAX_FORWARD_STEPS;
-        let value = key.with_bytes(|bytes| {
+        key.with_bytes(|bytes| {
             if self.last.is_some_and(near) {
                 for _ in 0..MAX_FORWARD_STEPS {
                     let Some((stored, value)) = self.cursor.next()? else { break };
@@ -110,8 +136,7 @@ impl<'v> AscendingReader<'v> {
                     Ok(None)
                 }
             }
-        });
-        self.keys.checked(key, value, &mut self.checksums)
+        })
     }
 
     /// Records the cursor's position, which is the first stored key at or after `key`. Returns the value if the keys

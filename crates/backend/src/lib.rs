@@ -26,6 +26,7 @@ mod error;
 mod keys;
 mod open;
 mod pending;
+mod records;
 pub mod schema;
 mod view;
 
@@ -46,6 +47,7 @@ pub use commit::{Committed, Committer};
 pub use error::BackendError;
 pub use keys::{AscendingReader, Entries, KeyReader};
 pub use open::Options;
+pub use records::RecordSum;
 pub use view::{ReadView, Value, Visit};
 
 use checksums::{Checks, Journal, Startup};

@@ -151,19 +151,13 @@ impl ReadView {
     /// Visits the entries with `from <= key` and (unless `to` is empty) `key < to`, in key order.
     pub fn scan(&self, bucket: Bucket, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         if bucket == Bucket::Key {
-            self.scan_keys(from, to, false, visit)
+            self.scan_keys(from, to, visit)
         } else {
             self.scan_small(bucket, from, to, visit)
         }
     }
 
-    /// As [`ReadView::scan`] of the `key` bucket, but also visits a record whose header is intact and whose value is
-    /// damaged. A compaction must be able to delete that.
-    pub fn scan_headers(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
-        self.scan_keys(from, to, true, visit)
-    }
-
-    fn scan_keys(&self, from: &[u8], to: &[u8], tolerates_values: bool, visit: Visit<'_>) -> Result<(), BackendError> {
+    fn scan_keys(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         let deletes = self.pending().any(|p| p.end.deletes > 0);
         let is_inside = |key: &[u8]| key >= from && (to.is_empty() || key < to);
         let first = RevisionKey::parse(from).filter(|at| at.revision.main >= 0).unwrap_or_default();
@@ -176,7 +170,7 @@ impl ReadView {
                 .filter(|(key, _)| to.is_empty() || *key < to);
             if let Some((checks, entries)) = &mut expected {
                 let entry = entries.next().filter(|entry| entry.position.key().with_bytes(is_inside));
-                checks.compare(entry, found, tolerates_values)?;
+                checks.compare(entry, found, false)?;
             }
             let Some((key, value)) = found else { break };
             let is_deleted = deletes && RevisionKey::parse(key).is_some_and(|k| self.deleted(k));

@@ -3,12 +3,13 @@
 //! Applying the Raft entry only sets the compact revision ([`crate::Writer::compact`]). The caller runs this slow part
 //! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
 //! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
+//!
+//! It reads only the headers of the records that it deletes. The hash comes from the backend's checksums.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use api::Revision;
-use backend::{Batch, Bucket, RevisionKey, schema};
+use backend::{Batch, Bucket, schema};
 use world::fail;
 
 use crate::MvccError;
@@ -131,41 +132,28 @@ impl CompactJob {
     fn database_slice(&mut self, keep: KeepSet, from: Revision, hash: u32) -> Result<(), MvccError> {
         fail::point("compactAfterAcquiredBatchTxLock");
         let mut hasher = Hasher::new(self.previous, self.revision, &keep).resumed(hash);
-        let (mut scanned, mut last, mut invalid_key) = (0, None, None);
-        let mut deletes = Vec::new();
         let view = self.core.backend.view();
-        let end = Revision::new(self.revision + 1, 0).to_key();
-        view.scan_headers(&from.to_key(), &end, &mut |key, value| {
-            let Some(at) = RevisionKey::parse(key) else {
-                invalid_key = Some(key.to_vec());
-                return ControlFlow::Break(());
-            };
-            if keep.contains(at.revision) {
-                self.has_keys |= !at.tombstone;
-            } else {
-                deletes.push(at);
-                // Startup has parsed every older record, and the writer has encoded the others.
-                if let Ok(kv) = Kv::parse(value) {
-                    self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
-                }
+        let records = view.record_sums(from, Revision::new(self.revision + 1, 0), self.batch_limit)?;
+        let (mut reader, mut deletes) = (view.keys()?.ascending(), Vec::new());
+        for record in &records {
+            hasher.add_sum(record);
+            if keep.contains(record.at.revision) {
+                self.has_keys |= !record.at.tombstone;
+                continue;
             }
-            hasher.add(at, key, value);
-            last = Some(at.revision);
-            scanned += 1;
-            if scanned == self.batch_limit {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
+            deletes.push(record.at);
+            // Startup has parsed every older record, and the writer has encoded the others.
+            if let Some(stored) = reader.get_header(record)?
+                && let Ok(kv) = Kv::parse(stored.as_slice())
+            {
+                self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
             }
-        })?;
-        if let Some(key) = invalid_key {
-            return Err(MvccError::NotARevision(key));
         }
         self.deleted += deletes.len() as u64;
         let hash = hasher.value();
         let mut batch = Batch::new();
         batch.delete_revisions(deletes);
-        match last.filter(|_| scanned == self.batch_limit) {
+        match records.get(self.batch_limit - 1).map(|last| last.at.revision) {
             Some(last) => {
                 fail::point("compactBeforeCommitBatch");
                 self.core.backend.append(batch);

@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use api::Revision;
-use backend::{Bucket, RevisionKey};
+use backend::{Bucket, RecordSum, RevisionKey};
 use parking_lot::Mutex;
 
 use crate::MvccError;
@@ -48,19 +48,24 @@ impl<'k> Hasher<'k> {
     }
 
     pub fn add(&mut self, at: RevisionKey, key: &[u8], value: &[u8]) {
+        if self.covers(at) {
+            self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
+        }
+    }
+
+    pub fn add_sum(&mut self, record: &RecordSum) {
+        if self.covers(record.at) {
+            self.hash = crate::crc::combine(self.hash, record.crc, record.len);
+        }
+    }
+
+    fn covers(&self, at: RevisionKey) -> bool {
         let main = at.revision.main;
-        if main > self.revision {
-            return;
-        }
-        // Compaction has deleted this record or will delete it. With an empty keep set, nothing is skipped.
-        if main <= self.compacted && !self.keep.is_empty() && !self.keep.contains(at.revision) {
-            return;
-        }
+        // Compaction has deleted such a record or will delete it. With an empty keep set, nothing is skipped.
+        let is_obsolete = main <= self.compacted && !self.keep.is_empty() && !self.keep.contains(at.revision);
         // etcd before 3.5.16 deletes a tombstone at the compact revision; later releases keep it.
-        if main == self.compacted && at.tombstone {
-            return;
-        }
-        self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
+        let is_optional = main == self.compacted && at.tombstone;
+        main <= self.revision && !is_obsolete && !is_optional
     }
 
     pub fn value(&self) -> u32 {

@@ -22,6 +22,7 @@
 
 pub mod check;
 mod compact;
+mod crc;
 mod deprecated;
 mod error;
 pub mod gosort;

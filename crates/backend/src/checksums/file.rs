@@ -185,6 +185,7 @@ impl Journal {
                 position: decode_position(&mut bytes),
                 record: bytes.get_u32_le(),
                 header: bytes.get_u32_le(),
+                len: 0,
             }));
             deleted.extend(
                 frame

@@ -49,7 +49,7 @@ pub(crate) struct Checks {
     pub damage: Arc<OnceLock<String>>,
 }
 
-fn record_sum(key: &[u8], value: &[u8]) -> u32 {
+pub(crate) fn record_sum(key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), value)
 }
 
@@ -85,6 +85,7 @@ impl Entry {
             position: Position::of(at),
             record: at.with_bytes(|key| record_sum(key, value)),
             header: header(value),
+            len: at.with_bytes(|key| key.len() + value.len()) as u32,
         }
     }
 }
@@ -94,6 +95,16 @@ impl Checks {
         let problem = problem.to_string();
         self.damage.get_or_init(|| problem.clone());
         BackendError::Damaged(problem)
+    }
+
+    /// As [`Checks::compare`] for a revision that must exist, but reads only its header.
+    pub fn compare_header(&self, position: Position, value: Option<&[u8]>) -> Result<(), BackendError> {
+        let entry = self.sums.table.from(position).next().filter(|entry| entry.position == position);
+        match entry.zip(value) {
+            Some((entry, value)) if (self.header)(value) == entry.header => Ok(()),
+            Some(_) => Err(self.fail(describe(position, "does not match its checksum"))),
+            None => Err(self.fail(describe(position, "is missing"))),
+        }
     }
 
     /// Compares the record that the file has at a place with the one that belongs there. If `tolerates_values`, damage

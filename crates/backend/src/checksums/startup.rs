@@ -90,13 +90,18 @@ impl Startup {
                 self.journal.rebuild(&checks.sums, base.fingerprint());
             }
         } else {
-            let (mut expected, mut result) = (checks.sums.table.entries(), Ok(()));
+            let mut table = std::mem::take(&mut checks.sums.table);
+            let (mut expected, mut result) = (table.entries_mut(), Ok(()));
             walk(&mut |key, value| {
                 if result.is_ok() {
-                    result = checks.compare(expected.next(), Some((key, value)), true);
+                    let mut entry = expected.next();
+                    entry.iter_mut().for_each(|entry| entry.len = (key.len() + value.len()) as u32);
+                    result = checks.compare(entry.as_deref(), Some((key, value)), true);
                 }
             })?;
-            result.and_then(|()| checks.compare(expected.next(), None, true))?;
+            result.and_then(|()| checks.compare(expected.next().as_deref(), None, true))?;
+            drop(expected);
+            checks.sums.table = table;
         }
         let journal = Arc::new(Mutex::new(self.journal));
         Ok(Started { checks, journal, rebuilt })

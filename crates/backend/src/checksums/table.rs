@@ -37,6 +37,8 @@ pub(crate) struct Entry {
     pub record: u32,
     /// See [`super::Checksums::header`].
     pub header: u32,
+    /// The length of the key and the value. The file does not have it: startup takes it from the database.
+    pub len: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,10 @@ impl Table {
             rest: &first[first.partition_point(|entry| entry.position < from)..],
             segments,
         }
+    }
+
+    pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.segments.iter_mut().flat_map(Arc::make_mut)
     }
 
     pub fn entries(&self) -> Entries<'_> {
@@ -150,7 +156,7 @@ mod tests {
         fn a_table_equals_a_sorted_set(commits in prop::collection::vec((0..3000_u32, 0..9000_u32, 1..4_usize), 1..8)) {
             let (mut table, mut model, mut next) = (Table::default(), BTreeSet::new(), 0);
             for (count, from, step) in commits {
-                let entry = |main| Entry { position: position(main), record: main, header: 0 };
+                let entry = |main| Entry { position: position(main), record: main, header: 0, len: 0 };
                 let added: Vec<Entry> = (next..next + count).map(entry).collect();
                 model.extend(next..next + count);
                 next += count;

@@ -160,3 +160,24 @@ fn the_file_stays_short() {
     let (backend, _) = open(&disk);
     assert_eq!((backend.rebuilt_checksums(), scanned(&backend).unwrap().len()), (None, 30));
 }
+
+#[test]
+fn record_sums_are_the_same_from_checksums_and_from_the_file() {
+    let sums = |has_checksums| {
+        let (backend, _committer) = open_with(&filled(), has_checksums).unwrap();
+        let mut batch = Batch::new();
+        batch.put_revision(at(REVISIONS + 1), "pending".into());
+        batch.put_revision(RevisionKey::tombstone(Revision::new(REVISIONS + 2, 0)), "".into());
+        batch.delete_revisions(vec![at(5)]);
+        backend.append(batch);
+        [(0, 99, 99), (3, 9, 99), (30, 42, 99), (0, 99, 4)].map(|(from, to, limit)| {
+            backend
+                .view()
+                .record_sums(Revision::new(from, 0), Revision::new(to, 0), limit)
+                .unwrap()
+        })
+    };
+    let found = sums(true);
+    assert_eq!(found, sums(false));
+    assert_eq!(found.map(|records| records.len()), [28, 3, 9, 4]);
+}

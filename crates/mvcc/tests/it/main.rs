@@ -1,6 +1,7 @@
 //! The integration tests, in one binary so that they are compiled and linked once.
 
 mod common;
+mod compaction;
 mod corruption;
 mod crash;
 mod cursors;

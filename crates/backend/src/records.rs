@@ -1,0 +1,64 @@
+//! The checksum and length of each revision, from which a compaction computes etcd's hash without reading values.
+
+use std::ops::ControlFlow;
+
+use api::Revision;
+
+use crate::checksums::{Position, record_sum};
+use crate::{BackendError, Bucket, ReadView, RevisionKey};
+
+/// Describes a record of the `key` bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordSum {
+    pub at: RevisionKey,
+    /// The CRC-32C of its key and value, concatenated.
+    pub crc: u32,
+    /// The length of both.
+    pub len: u32,
+}
+
+impl RecordSum {
+    fn of(at: RevisionKey, value: &[u8]) -> RecordSum {
+        at.with_bytes(|key| RecordSum {
+            at,
+            crc: record_sum(key, value),
+            len: (key.len() + value.len()) as u32,
+        })
+    }
+}
+
+impl ReadView {
+    /// Describes up to `limit` records with `from <= revision < to`, in order. With checksums, it reads nothing from the
+    /// file, and so describes what was written, even if that is corrupt by now.
+    ///
+    /// # Errors
+    /// The database has no checksums, and is damaged.
+    pub fn record_sums(&self, from: Revision, to: Revision, limit: usize) -> Result<Vec<RecordSum>, BackendError> {
+        let Some(checks) = self.checks() else {
+            return self.scan_sums(from, to, limit);
+        };
+        let from = RevisionKey::put(from);
+        let stored = checks.sums.table.from(Position::of(from)).map(|entry| RecordSum {
+            at: entry.position.key(),
+            crc: entry.record,
+            len: entry.len,
+        });
+        let pending = self.pending().rev().flat_map(|epoch| epoch.puts_from(from));
+        let all = stored.chain(pending.map(|put| RecordSum::of(put.key, &put.value)));
+        let inside = all.take_while(|record| record.at.revision < to);
+        Ok(inside.filter(|record| !self.deleted(record.at)).take(limit).collect())
+    }
+
+    fn scan_sums(&self, from: Revision, to: Revision, limit: usize) -> Result<Vec<RecordSum>, BackendError> {
+        let mut found = Vec::new();
+        self.scan(Bucket::Key, &from.to_key(), &to.to_key(), &mut |key, value| {
+            if found.len() == limit {
+                return ControlFlow::Break(());
+            }
+            found.push(RevisionKey::parse(key).map(|at| RecordSum::of(at, value)));
+            ControlFlow::Continue(())
+        })?;
+        let found: Option<Vec<RecordSum>> = found.into_iter().collect();
+        found.ok_or_else(|| BackendError::Damaged("a key of the bucket `key` is not a revision".to_owned()))
+    }
+}
