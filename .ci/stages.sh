@@ -165,6 +165,9 @@ stage_sim() {
   timeout 1200 "$tool/sim" --backups --seeds 300 --from 100000
 }
 
+stage model default idle "the model of replication, in Spin" "" "" "spin cc"
+stage_model() { tests/model/check; }
+
 # A fixed number of inputs, so that every machine checks the same ones. The fuzzer reports a slow input as a hang, so it
 # cannot run at a low priority.
 stage fuzz default test "fuzzing of parsers" "tools" "" ""
