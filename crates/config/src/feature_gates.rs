@@ -51,6 +51,8 @@ pub const GATES: &[Gate] = &[
     gate("AllBeta", Stage::Beta),
     gate("CompactHashCheck", Stage::Alpha),
     // Not in etcd.
+    gate("EarlyCommit", Stage::Beta),
+    // Not in etcd.
     gate("FastFailover", Stage::Beta),
     gate("FastLeaseKeepAlive", Stage::Beta),
     gate("InitialCorruptCheck", Stage::Alpha),

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::conf_change::ChangeError;
-use crate::log::Storage;
 use crate::log::size::encoded_size;
+use crate::log::{EntryId, Storage};
 use crate::logger::fatal;
 use crate::message::{is_local, is_local_target, is_response, kind_of, last_index, message, validate};
 use crate::progress::Progress;
@@ -280,6 +280,20 @@ impl<S: Storage> RawNode<S> {
     pub fn is_quorum_with(&self, other: u64) -> bool {
         let is_either = |id| (id == self.raft.id || id == other).then_some(true);
         self.raft.tracker.config.voters.vote_result(is_either) == VoteResult::Won
+    }
+
+    /// Whether a leader's Raft log may hold a membership change that it has not applied.
+    pub fn has_pending_conf_change(&self) -> bool {
+        self.raft.has_pending_conf_change()
+    }
+
+    /// Not in Go raft. Tells a follower that the leader of `term`, with which it forms a quorum, has synced up to `index`.
+    /// It commits as far as its own Raft log is durable too, if that entry is from `term` (Raft paper, section 5.4.2).
+    pub fn commit_synced(&mut self, term: u64, index: u64) {
+        if self.raft.role == Role::Follower && self.raft.term == term {
+            let index = index.min(self.raft.log.unstable.offset() - 1);
+            self.raft.log.try_commit(EntryId { term, index });
+        }
     }
 
     /// Whether this node is the only voter, and has no learners.

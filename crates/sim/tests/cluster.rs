@@ -151,6 +151,7 @@ fn rare_paths_are_reached() {
         "the only voter skipped a read index",
         "a write was lost with its leader",
         "a lost write was retried",
+        "a read index covered entries that the leader had not committed",
         "a follower was served from the WAL",
         "a fenced proposal arrived in a later term",
         "a leader was elected after a disconnect",
@@ -324,6 +325,13 @@ fn read_from_deposed_leader_is_caught() {
 #[ignore = "long"]
 fn read_from_removed_member_is_caught() {
     let failure = catch(InjectedBug::ReadOfTheRemoved, 200, Operations::ChangeMembers);
+    assert!(is_stale_read(&failure), "{failure}");
+}
+
+#[test]
+#[ignore = "long"]
+fn read_that_ignores_early_commits_is_caught() {
+    let failure = catch(InjectedBug::ReadIgnoresEarlyCommits, 1_000, Operations::None);
     assert!(is_stale_read(&failure), "{failure}");
 }
 

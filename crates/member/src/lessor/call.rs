@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Only the leader responds, and only after a quorum has confirmed it. A deposed leader would renew a lease that its
-//!   successor revokes.
+//!   successor revokes. The follower that forwards a request may count in that quorum, so it accepts no response
+//!   after it has left its term.
 //! - A renewal is acknowledged only when no checkpoint holds less than the full TTL. The next leader would continue
 //!   from that checkpoint.
 //! - "Not found" means that the lease is gone. Every other failure is retried, and ends in an error that clients retry.
@@ -10,7 +11,7 @@
 use std::time::Duration;
 
 use api::pb::etcdserverpb::LeaseCheckpoint;
-use api::{Error, LeaseId, MemberId};
+use api::{Error, LeaseId, MemberId, Term};
 
 use super::{LeaseError, LeaseInfo};
 use crate::cluster::Member;
@@ -69,6 +70,8 @@ pub struct LeaseCall {
     is_forwarded: bool,
     /// The leader of the current attempt; `None` between attempts.
     leader: Option<MemberId>,
+    /// This member's term when the attempt began.
+    term: Term,
 }
 
 impl LeaseCall {
@@ -80,6 +83,7 @@ impl LeaseCall {
             deadline,
             is_forwarded: false,
             leader: None,
+            term: Term(0),
         }
     }
 
@@ -108,8 +112,14 @@ impl LeaseCall {
         self.leader
     }
 
+    /// The term that a [`Step::Forward`] may name as a [`crate::replicate::Witness`].
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
     pub fn step(&mut self, now: Duration, member: &Handles, event: Event) -> Step {
         match event {
+            Event::Answered(_) if member.progress.term() != self.term => self.retry(),
             Event::Answered(outcome) => Step::Done(Ok(outcome)),
             Event::Failed => self.retry(),
             Event::Continue if self.leader.is_none() => self.attempt(now, member),
@@ -130,7 +140,7 @@ impl LeaseCall {
             None => Step::Sleep(RETRY_INTERVAL),
             Some(_) if now >= self.deadline => Step::Done(Err(Error::Timeout)),
             Some(step) => {
-                self.leader = Some(id);
+                (self.leader, self.term) = (Some(id), member.progress.term());
                 step
             }
         }

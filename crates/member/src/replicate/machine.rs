@@ -11,6 +11,7 @@ use world::recovery::{RecoveryPath, mark};
 
 use super::backlog::Backlog;
 use super::departure::Departure;
+use super::early_commit::EarlyCommit;
 use super::election::Elections;
 use super::entries;
 use super::health::Health;
@@ -41,6 +42,7 @@ pub struct Replicator {
     pub(super) fast_failover: bool,
     pub(super) elections: Elections,
     pub(super) attempts: Attempts,
+    pub(super) early: EarlyCommit,
     /// `None` for a member that behaves like etcd.
     pub(super) health: Option<Health>,
     pub(super) write_budget: u64,
@@ -133,6 +135,7 @@ impl Replicator {
             fast_failover: true,
             elections: Elections::new(start.pre_vote, hard_state.term()),
             attempts: Attempts::default(),
+            early: EarlyCommit::default(),
             health: None,
             write_budget: WRITE_BUDGET_BYTES,
             now: Duration::ZERO,
@@ -179,11 +182,14 @@ impl Replicator {
             Input::DatabaseStalled => self.database_stalled(effects),
             Input::LogSynced(ack) => self.synced(ack, effects),
             Input::Applied(index, conf_changes) => self.applied(index, &conf_changes, effects),
-            Input::Read(context) | Input::Confirm(context, _) if self.is_stopping() => {
+            Input::Read(context) | Input::Confirm(context, _) | Input::ConfirmWith(context, _)
+                if self.is_stopping() =>
+            {
                 effects.push(Effect::RefuseReads(vec![context]))
             }
             Input::Read(context) => self.reads.push(context),
             Input::Confirm(context, leases) => self.confirm(context, &leases),
+            Input::ConfirmWith(context, witness) => self.confirm_with(context, witness, effects),
             Input::PeerActive => self.fast_forward_election(),
             Input::PeerUnreachable(member) => self.node.report_unreachable(member.0),
             Input::PeerGone(member) => self.peer_gone(member, effects),

@@ -6,6 +6,7 @@
 mod admit;
 mod backlog;
 mod departure;
+mod early_commit;
 mod election;
 mod entries;
 mod health;
@@ -48,6 +49,13 @@ pub struct ProposalId(pub u64);
 /// The driver's token for a waiting linearizable read, or for a batch of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadContext(pub u64);
+
+/// A follower that has forwarded a request, and accepts the response only while it is still in this term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Witness {
+    pub member: MemberId,
+    pub term: Term,
+}
 
 /// The type of a Raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,6 +178,8 @@ pub enum Input {
     DatabaseStalled,
     /// Like `Read`, for a request that depends only on these leases: it does not wait for unrelated entries.
     Confirm(ReadContext, Vec<LeaseId>),
+    /// Like `Confirm` without leases, for a follower's request. It needs no heartbeats if the two form a quorum.
+    ConfirmWith(ReadContext, Witness),
     /// The WAL has synced all batches up to this one.
     LogSynced(LogAck),
     /// The applier has reached this index. The list holds the membership changes that it applied since its last report.

@@ -2,17 +2,29 @@
 
 use api::{LeaseId, RaftIndex};
 
-use super::{Effect, Effects, ReadContext, Replicator};
+use super::{Effect, Effects, ReadContext, Replicator, Witness};
 
 impl Replicator {
     /// A leader that has applied all entries of earlier terms, and all that grant or revoke these leases, already
     /// knows their state.
     pub(super) fn confirm(&mut self, context: ReadContext, leases: &[LeaseId]) {
         self.reads.push(context);
-        let is_current = self.first_commit_in_term.is_some_and(|first| first <= self.applied);
-        if is_current && !leases.iter().any(|lease| self.progress.is_lease_changing(*lease)) {
+        if self.is_current_leader() && !leases.iter().any(|lease| self.progress.is_lease_changing(*lease)) {
             self.reads.skip_apply(context);
         }
+    }
+
+    /// A later leader needs the vote of this one or of the witness, so none exists yet if the witness accepts the response.
+    pub(super) fn confirm_with(&mut self, context: ReadContext, witness: Witness, effects: &mut Effects) {
+        if self.is_current_leader() && self.leads(witness.term.0) && self.node.is_quorum_with(witness.member.0) {
+            effects.read_at(RaftIndex(self.applied), vec![context]);
+        } else {
+            self.confirm(context, &[]);
+        }
+    }
+
+    fn is_current_leader(&self) -> bool {
+        self.first_commit_in_term.is_some_and(|first| first <= self.applied)
     }
 
     pub(super) fn request_read_index(&mut self, effects: &mut Effects) {
@@ -25,6 +37,7 @@ impl Replicator {
         if self.reads.is_due(self.now) {
             let committed = self.node.basic_status().hard_state.commit();
             let context = self.reads.start_request(self.ids.next(), committed, self.now);
+            self.reads.cover(self.early.announced());
             self.node.read_index(context);
         } else if !self.elections.is_campaigning() {
             // There is only one timer, and the election has priority.

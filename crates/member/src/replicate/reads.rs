@@ -40,6 +40,8 @@ struct ReadIndexRequest {
     contexts: Vec<ReadContext>,
     /// This member's commit index when it sent the request. A valid read index is at least this.
     committed: u64,
+    /// On a leader, what followers may have committed early by then. The reads wait for that too.
+    announced: u64,
     sent_at: Duration,
 }
 
@@ -118,9 +120,22 @@ impl Reads {
             id,
             contexts: std::mem::take(&mut self.waiting),
             committed,
+            announced: 0,
             sent_at: now,
         });
         Bytes::copy_from_slice(&id.to_be_bytes())
+    }
+
+    /// Makes the newest request's reads wait at least for this index.
+    pub fn cover(&mut self, announced: u64) {
+        self.in_flight
+            .back_mut()
+            .into_iter()
+            .for_each(|request| request.announced = announced);
+    }
+
+    pub fn is_in_flight(&self, context: &[u8]) -> bool {
+        self.in_flight.iter().any(|request| request.id.to_be_bytes() == context)
     }
 
     /// Takes the read index from the leader of `term`, for this request and all earlier ones. Ignores a response to an
@@ -131,6 +146,7 @@ impl Reads {
         let Some(position) = self.in_flight.iter().position(is_match) else {
             return Vec::new();
         };
+        let index = index.max(self.in_flight[position].announced);
         let took = now.saturating_sub(self.in_flight[position].sent_at);
         let ceiling = |estimate| estimate + estimate / ROUND_TRIP_INERTIA + Duration::from_micros(1);
         self.round_trip = Some(self.round_trip.map_or(took, |estimate| took.min(ceiling(estimate))));
@@ -144,10 +160,12 @@ impl Reads {
     }
 
     /// Takes the reads whose read index the applier has received. `index` and `term` are those of the last entry passed
-    /// to the applier. The term check ensures that those entries are the responding leader's.
+    /// to the applier. The term check ensures that those entries are the responding leader's. An entry of a later term
+    /// follows all that this leader ever committed, and an index that it had only announced may be gone by then.
     pub fn take_ready(&mut self, index: u64, term: u64) -> impl Iterator<Item = (u64, Vec<ReadContext>)> {
-        let is_reached = move |reads: &mut IndexedReads| reads.index <= index && reads.term <= term;
-        std::iter::from_fn(move || self.indexed.pop_front_if(is_reached).map(|reads| (reads.index, reads.contexts)))
+        let is_reached = move |reads: &mut IndexedReads| (reads.term, reads.index) <= (term, index);
+        let release = move |reads: IndexedReads| (reads.index.min(index), reads.contexts);
+        std::iter::from_fn(move || self.indexed.pop_front_if(is_reached).map(release))
     }
 
     /// Removes and returns all pending reads, for the caller to reject.

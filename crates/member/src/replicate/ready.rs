@@ -14,6 +14,8 @@ impl Replicator {
     /// Processes Raft's `Ready`s until none is left, then publishes the new state.
     pub(super) fn drain_ready(&mut self, effects: &mut Effects) {
         loop {
+            self.commit_early();
+            self.serve_waiting_requests(effects);
             self.admit_queued(effects);
             self.request_read_index(effects);
             if !self.node.has_ready() {
@@ -22,6 +24,7 @@ impl Replicator {
             let ready = self.node.ready();
             self.handle_ready(ready, effects);
         }
+        self.announce_sync(effects);
         self.read_for_lagging(effects);
         self.finish_departure(effects);
         self.finish_election(effects);
@@ -35,7 +38,9 @@ impl Replicator {
         let mut vote_requests = Vec::new();
         for mut message in ready.messages {
             self.announce_fences(&mut message);
+            self.early.declare_support(&mut message, self.member.0);
             match message.to.unwrap_or(0) {
+                _ if self.early.is_redundant(&message) => {}
                 _ if message.r#type == Some(MessageType::MsgVote as i32) => vote_requests.push(message),
                 LOCAL_APPEND_THREAD => self.append(message, effects),
                 LOCAL_APPLY_THREAD => {
@@ -77,6 +82,7 @@ impl Replicator {
         if state.role != self.role {
             self.first_commit_in_term = None;
             self.reads.require_apply();
+            self.early.role_changed();
         }
         self.role = state.role;
         if state.lead == self.leader {

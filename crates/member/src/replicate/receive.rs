@@ -10,6 +10,7 @@ use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Role, StepError};
 
+use super::early_commit::is_announcement;
 use super::entries::entry_kind;
 use super::{Effect, Effects, Replicator};
 
@@ -42,6 +43,9 @@ impl Replicator {
         if from == self.member.0 && !is_forwardable {
             return self.bad_message(from, FROM_SELF, effects);
         }
+        if message.term() == self.term() {
+            self.early.note(&message);
+        }
         match kind {
             Some(MessageType::MsgProp) => {
                 if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
@@ -72,10 +76,9 @@ impl Replicator {
                 return self.bad_message(from, SECOND_LEADER, effects);
             }
             Some(MessageType::MsgApp) if self.is_backlog_full() => return,
-            Some(MessageType::MsgReadIndex) if !self.can_serve_read_index() => return,
-            Some(MessageType::MsgReadIndex) if self.is_confirmed_by(&message) => {
-                return effects.send(self.read_index_response(message));
-            }
+            Some(MessageType::MsgHeartbeat) if is_announcement(&message) => return self.receive_announcement(&message),
+            Some(MessageType::MsgReadIndex) => return self.receive_read_index_request(message, effects),
+            Some(MessageType::MsgReadIndexResp) => self.cover_announced(&mut message),
             Some(kind @ (MsgPreVote | MsgPreVoteResp | MsgVote | MsgTimeoutNow))
                 if !self.admits_vote(&message, kind) =>
             {
@@ -115,6 +118,18 @@ impl Replicator {
         message.term.unwrap_or(0) == term && leader != 0 && message.from != Some(leader)
     }
 
+    pub(super) fn serve_read_index(&mut self, request: Message, effects: &mut Effects) {
+        if !self.can_serve_read_index() {
+            return;
+        }
+        let from = request.from();
+        if self.is_confirmed_by(&request) {
+            effects.send(self.read_index_response(request));
+        } else if let Err(error) = self.node.step(request) {
+            self.handle_step_error(from, error, effects);
+        }
+    }
+
     /// Whether this member may serve peers' read index requests. Raft responds at once if the leader is the only voter.
     /// Before its first commit, such a leader may not know all the writes that it acknowledged before a restart.
     fn can_serve_read_index(&self) -> bool {
@@ -124,13 +139,13 @@ impl Replicator {
     /// Whether a follower's read index request needs no heartbeats, as in a cluster of three. The follower accepts the
     /// response only if it has not reached a later term. So at some time after the read began, it and this leader were
     /// each still in this term, which is all that heartbeats would show of a quorum.
-    fn is_confirmed_by(&self, request: &Message) -> bool {
+    pub(super) fn is_confirmed_by(&self, request: &Message) -> bool {
         let from = request.from();
         let is_from_follower = request.term() == 0 && ![0, self.member.0].contains(&from);
         self.role == Role::Leader && self.knows_commit_index() && is_from_follower && self.node.is_quorum_with(from)
     }
 
-    fn read_index_response(&self, request: Message) -> Message {
+    pub(super) fn read_index_response(&self, request: Message) -> Message {
         let hard_state = self.node.basic_status().hard_state;
         Message {
             r#type: Some(MessageType::MsgReadIndexResp as i32),

@@ -10,6 +10,10 @@ use crate::progress::{Config, ProgressMap};
 use crate::{NONE, Role};
 
 impl<S: Storage> Raft<S> {
+    pub(crate) fn has_pending_conf_change(&self) -> bool {
+        self.pending_conf_index > self.log.applied
+    }
+
     /// Switches to the configuration that `change` produces. Called when its entry is applied.
     ///
     /// # Errors

@@ -64,7 +64,7 @@ impl<S: Storage> Raft<S> {
             let joint = self.tracker.config.voters.is_joint();
             // An empty change ends a joint configuration.
             let leaves_joint = change.changes.is_empty();
-            let reason = if self.pending_conf_index > self.log.applied {
+            let reason = if self.has_pending_conf_change() {
                 Some(format!(
                     "possible unapplied conf change at index {} (applied to {})",
                     self.pending_conf_index, self.log.applied

@@ -9,6 +9,7 @@ use member::cluster::Member;
 use member::lessor::call::{self, Event, LeaseCall, Outcome, Query, Step};
 use member::lessor::{LeaseError, LeaseInfo};
 use member::propose::Body;
+use member::replicate::Witness;
 use prost::Message;
 
 use super::Node;
@@ -26,8 +27,17 @@ impl Node {
 
     /// As [`Node::catch_up`], for a request that depends only on these leases.
     pub(crate) async fn catch_up_on(&self, leases: Vec<LeaseId>) -> bool {
+        self.is_confirmed(self.confirm_leases(leases)).await
+    }
+
+    /// As [`Node::catch_up`], for a batch of renewals from this follower.
+    pub(crate) async fn catch_up_with(&self, witness: Witness) -> bool {
+        self.is_confirmed(self.confirm_with(witness)).await
+    }
+
+    async fn is_confirmed(&self, confirmation: impl Future<Output = Result<(), Status>>) -> bool {
         let timeout = APPLY_TIMEOUT.max(self.limits.election);
-        matches!(tokio::time::timeout(timeout, self.confirm_leases(leases)).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(timeout, confirmation).await, Ok(Ok(())))
     }
 
     /// Serves a renewal that another member has forwarded. The caller must have confirmed this member's leadership.
@@ -139,9 +149,13 @@ impl Node {
             }
         }
         let (id, remaining) = (call.id(), call.deadline().saturating_sub(self.now()));
+        let witness = Some(Witness {
+            member: self.member_id(),
+            term: call.term(),
+        });
         for url in &leader.peer_urls {
             let outcome = match call.query() {
-                Query::Renew => final_outcome(self.peers.renew(url, id, remaining).await, Outcome::Renewed),
+                Query::Renew => final_outcome(self.peers.renew_as(witness, url, id, remaining).await, Outcome::Renewed),
                 Query::TimeToLive { keys } => {
                     final_outcome(self.peers.time_to_live(url, id, keys, remaining).await, to_outcome)
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::{Error, LeaseId, Status};
 use member::propose::Waiters;
-use member::replicate::{Input, ReadContext};
+use member::replicate::{Input, ReadContext, Witness};
 use telemetry::log::{self, field};
 use tokio::sync::oneshot;
 
@@ -59,6 +59,15 @@ impl Node {
     pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
         self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases)), std::future::pending)
             .await
+    }
+
+    /// As [`Node::confirm_leases`] without leases, where this follower counts towards the quorum.
+    pub(crate) async fn confirm_with(&self, witness: Witness) -> Result<(), Status> {
+        self.await_read(
+            |context| RaftCommand::Input(Input::ConfirmWith(context, witness)),
+            std::future::pending,
+        )
+        .await
     }
 
     async fn await_read<F: Future<Output = Status>>(

@@ -12,6 +12,7 @@ use compat::url::{self, Url};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
+use member::replicate::Witness;
 use net::dial::Dialler;
 use net::fetch::{Call, CallError, Client, FullResponse};
 use prost::Message;
@@ -223,8 +224,19 @@ impl Peers {
 
     /// Forwards a renewal to the leader, in a batch if possible. Returns the TTL in seconds.
     pub async fn renew(&self, url: &str, id: LeaseId, timeout: Duration) -> Forwarded<i64> {
+        self.renew_as(None, url, id, timeout).await
+    }
+
+    /// As [`Peers::renew`]. With a `witness`, the caller must discard the result if it has left that term meanwhile.
+    pub(crate) async fn renew_as(
+        &self,
+        witness: Option<Witness>,
+        url: &str,
+        id: LeaseId,
+        timeout: Duration,
+    ) -> Forwarded<i64> {
         let started = Instant::now();
-        if let Some(result) = self.renew_batched(url, id, timeout).await {
+        if let Some(result) = self.renew_batched(witness, url, id, timeout).await {
             return result;
         }
         let timeout = timeout.saturating_sub(started.elapsed());

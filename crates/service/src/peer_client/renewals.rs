@@ -1,18 +1,20 @@
-//! Batches the lease renewals that a follower forwards to the leader. One call is in flight at a time, and renewals
-//! that arrive meanwhile share the next.
+//! Batches the lease renewals that a follower forwards to the leader. Renewals that arrive while a call
+//! is in flight share the next, which overlaps with it if the leader is distant.
 //!
 //! The batch endpoint is a Quorate extension (`docs/internals/peer-protocol.md#other-endpoints`). A renewal that it does not
 //! serve is sent singly, as in etcd.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::LeaseId;
-use http::StatusCode;
+use api::{LeaseId, MemberId, Term};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use member::replicate::Witness;
 use net::fetch::Call;
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::{Forwarded, Peers};
 
@@ -23,94 +25,159 @@ pub(crate) const RETRY_SINGLY: i64 = -1;
 
 /// The maximum number of renewals in one call.
 const MAX_BATCH_SIZE: usize = 4096;
-/// A call that hangs blocks all renewals, so it times out after a quarter of the request's timeout.
+/// The header with the sender's member ID and term, in hexadecimal.
+const WITNESS: &str = "quorate-witness";
+/// The next call begins after this time, even if the last has no response yet.
+const CALL_GAP: Duration = Duration::from_millis(2);
+/// For each leader. Every call needs a connection.
+const MAX_CALLS: usize = 16;
+/// Calls that hang block all renewals, so they time out after a quarter of the request's timeout.
 const CALL_TIMEOUT_DIVISOR: u32 = 4;
 /// The first caller may have little time left, and the others must not inherit that.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long renewals are sent singly to a leader that lacks the batch endpoint, such as etcd.
 const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(10);
 
-type Renewal = (LeaseId, oneshot::Sender<Forwarded<i64>>);
+struct Renewal {
+    id: LeaseId,
+    witness: Option<Witness>,
+    sender: oneshot::Sender<Forwarded<i64>>,
+}
 
+#[derive(Default)]
 enum BatchState {
-    /// A call is in flight, and these renewals wait for the next.
+    #[default]
+    Idle,
+    /// A task is starting calls, and these renewals wait for its next.
     Busy(Vec<Renewal>),
     Unsupported(Instant),
 }
 
+struct Leader {
+    state: BatchState,
+    calls: Arc<Semaphore>,
+}
+
 /// The batching state, by the leader's peer URL.
 #[derive(Default)]
-pub(super) struct Renewals(Mutex<HashMap<String, BatchState>>);
+pub(super) struct Renewals(Mutex<HashMap<String, Leader>>);
 
 impl Renewals {
-    /// Takes the next batch. If there is none, it removes the URL's state, so that the next renewal starts a new task.
+    fn with<T>(&self, url: &str, action: impl FnOnce(&mut Leader) -> T) -> T {
+        let mut leaders = self.0.lock();
+        if let Some(leader) = leaders.get_mut(url) {
+            return action(leader);
+        }
+        action(leaders.entry(url.to_owned()).or_insert(Leader {
+            state: BatchState::Idle,
+            calls: Arc::new(Semaphore::new(MAX_CALLS)),
+        }))
+    }
+
+    /// Takes the next batch. If there is none, the next renewal starts a new task.
     fn next_batch(&self, url: &str) -> Option<Vec<Renewal>> {
-        let mut states = self.0.lock();
-        match states.get_mut(url) {
-            Some(BatchState::Busy(waiting)) if !waiting.is_empty() => {
+        self.with(url, |leader| match &mut leader.state {
+            BatchState::Busy(waiting) if !waiting.is_empty() => {
                 Some(waiting.drain(..waiting.len().min(MAX_BATCH_SIZE)).collect())
             }
-            _ => {
-                states.remove(url);
+            BatchState::Unsupported(_) => None,
+            state => {
+                *state = BatchState::Idle;
                 None
             }
-        }
+        })
     }
 }
 
 impl Peers {
     /// Renews a lease as part of a batch, and returns its TTL. `None` means that the caller must send it singly.
-    pub(super) async fn renew_batched(&self, url: &str, id: LeaseId, timeout: Duration) -> Option<Forwarded<i64>> {
+    pub(super) async fn renew_batched(
+        &self,
+        witness: Option<Witness>,
+        url: &str,
+        id: LeaseId,
+        timeout: Duration,
+    ) -> Option<Forwarded<i64>> {
         let (sender, ttl) = oneshot::channel();
-        {
-            let mut states = self.renewals.0.lock();
-            match states.get_mut(url) {
-                Some(BatchState::Busy(waiting)) => waiting.push((id, sender)),
-                Some(BatchState::Unsupported(at)) if at.elapsed() < UNSUPPORTED_BACKOFF => return None,
-                _ => {
-                    states.insert(url.to_owned(), BatchState::Busy(vec![(id, sender)]));
-                    // A separate task, because the first caller may be cancelled while others wait.
-                    tokio::spawn(
-                        self.clone()
-                            .send_batches(url.to_owned(), MIN_CALL_TIMEOUT.max(timeout / CALL_TIMEOUT_DIVISOR)),
-                    );
-                }
+        let renewal = Renewal { id, witness, sender };
+        self.renewals.with(url, |leader| match &mut leader.state {
+            BatchState::Busy(waiting) => waiting.push(renewal),
+            BatchState::Unsupported(at) if at.elapsed() < UNSUPPORTED_BACKOFF => {}
+            state => {
+                *state = BatchState::Busy(vec![renewal]);
+                // A separate task, because the first caller may be cancelled while others wait.
+                let timeout = MIN_CALL_TIMEOUT.max(timeout / CALL_TIMEOUT_DIVISOR);
+                tokio::spawn(self.clone().send_batches(url.to_owned(), leader.calls.clone(), timeout));
             }
-        }
+        });
         ttl.await.ok().filter(|ttl| *ttl != Forwarded::Done(RETRY_SINGLY))
     }
 
-    async fn send_batches(self, url: String, timeout: Duration) {
-        while let Some(renewals) = self.renewals.next_batch(&url) {
-            let call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|(id, _)| id.0)));
-            let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
-            let results = match self.request_or_relay(&url, &call, timeout).await {
-                Err(error) => failed(error.to_string()),
-                Ok(response) if response.status == StatusCode::REQUEST_TIMEOUT => failed(response.text()),
-                Ok(response) => match decode(&response.body) {
-                    Some(ttls) if response.status.is_success() && ttls.len() == renewals.len() => {
-                        ttls.into_iter().map(Forwarded::Done).collect()
-                    }
-                    _ => return self.mark_unsupported(url, response.status),
-                },
-            };
-            for ((_, sender), result) in renewals.into_iter().zip(results) {
-                // The caller may have been cancelled.
-                let _ = sender.send(result);
-            }
+    async fn send_batches(self, url: String, calls: Arc<Semaphore>, timeout: Duration) {
+        while let Ok(permit) = calls.clone().acquire_owned().await
+            && let Some(renewals) = self.renewals.next_batch(&url)
+        {
+            let (peers, url) = (self.clone(), url.clone());
+            let call = tokio::spawn(async move {
+                peers.send_batch(&url, renewals, timeout).await;
+                drop(permit);
+            });
+            let _ = tokio::time::timeout(CALL_GAP, call).await;
         }
     }
 
-    fn mark_unsupported(&self, url: String, status: StatusCode) {
+    async fn send_batch(&self, url: &str, renewals: Vec<Renewal>, timeout: Duration) {
+        let mut call = Call::post(PATH, CONTENT_TYPE, encode(renewals.iter().map(|renewal| renewal.id.0)));
+        // Every caller must check the term that the leader relies on.
+        let shared = renewals[0]
+            .witness
+            .filter(|first| renewals.iter().all(|other| other.witness == Some(*first)));
+        if let Some(value) = shared.and_then(witness_header) {
+            call.headers.insert(WITNESS, value);
+        }
+        let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
+        let results = match self.request_or_relay(url, &call, timeout).await {
+            Err(error) => failed(error.to_string()),
+            Ok(response) if response.status == StatusCode::REQUEST_TIMEOUT => failed(response.text()),
+            Ok(response) => match decode(&response.body) {
+                Some(ttls) if response.status.is_success() && ttls.len() == renewals.len() => {
+                    ttls.into_iter().map(Forwarded::Done).collect()
+                }
+                _ => return self.mark_unsupported(url, response.status),
+            },
+        };
+        for (renewal, result) in renewals.into_iter().zip(results) {
+            // The caller may have been cancelled.
+            let _ = renewal.sender.send(result);
+        }
+    }
+
+    fn mark_unsupported(&self, url: &str, status: StatusCode) {
+        let mark = |leader: &mut Leader| std::mem::replace(&mut leader.state, BatchState::Unsupported(Instant::now()));
+        if matches!(self.renewals.with(url, mark), BatchState::Unsupported(_)) {
+            return;
+        }
         log::info(
             "the leader does not accept batched keep-alives; forwarding them individually",
             &[
-                field("leader-url", url.clone()),
+                field("leader-url", url.to_owned()),
                 field("reason", format!("{PATH} answered {status}")),
             ],
         );
-        self.renewals.0.lock().insert(url, BatchState::Unsupported(Instant::now()));
     }
+}
+
+fn witness_header(Witness { member, term }: Witness) -> Option<HeaderValue> {
+    HeaderValue::try_from(format!("{:x} {:x}", member.0, term.0)).ok()
+}
+
+/// `None` for a request from an earlier release, and for a relayed one.
+pub(crate) fn witness(headers: &HeaderMap) -> Option<Witness> {
+    let (member, term) = headers.get(WITNESS)?.to_str().ok()?.split_once(' ')?;
+    Some(Witness {
+        member: MemberId(u64::from_str_radix(member, 16).ok()?),
+        term: Term(u64::from_str_radix(term, 16).ok()?),
+    })
 }
 
 /// Encodes the lease IDs of a request, or the TTLs of a response, as 8 big-endian bytes each.

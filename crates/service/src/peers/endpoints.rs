@@ -15,6 +15,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use member::cluster::Member;
 use member::lessor::LeaseError;
+use member::replicate::Witness;
 use prost::Message;
 use serde::Deserialize;
 
@@ -51,6 +52,10 @@ pub trait PeerMember: Send + Sync {
     /// As [`PeerMember::catch_up`], for a request that depends only on these leases.
     fn catch_up_on(&self, _leases: Vec<LeaseId>) -> BoxFuture<bool> {
         self.catch_up()
+    }
+    /// As [`PeerMember::catch_up_on`] without leases, where this follower counts towards the quorum.
+    fn catch_up_with(&self, _witness: Witness) -> BoxFuture<bool> {
+        self.catch_up_on(Vec::new())
     }
     /// `--max-learners`
     fn max_learners(&self) -> usize {
@@ -247,8 +252,12 @@ impl PeerEndpoints {
     }
 
     async fn renew_batch(&self, request: Request<Body>) -> Response<Body> {
+        let witness = renewals::witness(request.headers());
         // A lease that has to wait for the applier is sent again alone, so that it delays no other.
-        let catch_up = |_: &Vec<i64>| self.member.catch_up_on(Vec::new());
+        let catch_up = |_: &Vec<i64>| match witness {
+            Some(witness) => self.member.catch_up_with(witness),
+            None => self.member.catch_up_on(Vec::new()),
+        };
         let ids = match self.lease_request(request, renewals::decode, catch_up).await {
             Ok(ids) => ids,
             Err(rejection) => return rejection,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use gateway::{BoxFuture, Metadata, StatusSource, Versions};
 use member::cluster::Member;
 use member::lessor::LeaseError;
+use member::replicate::Witness;
 use telemetry::log::{self, error_field, field};
 
 use super::endpoints::PeerMember;
@@ -93,6 +94,11 @@ impl PeerMember for NodeMember {
     fn catch_up_on(&self, leases: Vec<LeaseId>) -> BoxFuture<bool> {
         let node = self.node.clone();
         Box::pin(async move { node.catch_up_on(leases).await })
+    }
+
+    fn catch_up_with(&self, witness: Witness) -> BoxFuture<bool> {
+        let node = self.node.clone();
+        Box::pin(async move { node.catch_up_with(witness).await })
     }
 
     fn record_failed_start(&self, name: &str, peer_urls: &[String], reason: &str) -> bool {

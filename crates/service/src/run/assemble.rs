@@ -144,6 +144,9 @@ fn build_node(
     if !config.feature_gates.is_on("FastFailover") {
         replicator.disable_fast_failover();
     }
+    if config.feature_gates.is_on("EarlyCommit") {
+        replicator.enable_early_commit();
+    }
     replicator.enable_fitness(fitness::Settings {
         steps_aside: config.feature_gates.is_on("StepAside"),
         priority: config.leader_priority as u32,

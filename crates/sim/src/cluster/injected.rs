@@ -60,11 +60,12 @@ pub enum InjectedBug {
     DamagedCopyAccepted,
     EmptiedMemberVotes,
     RepairWithoutQuorum,
+    ReadIgnoresEarlyCommits,
 }
 
 impl InjectedBug {
     /// Each bug with its name for `--planted` and its description.
-    pub const ALL: [(&str, InjectedBug, &str); 37] = [
+    pub const ALL: [(&str, InjectedBug, &str); 38] = [
         (
             "ack",
             InjectedBug::AckBeforeSync,
@@ -241,6 +242,11 @@ impl InjectedBug {
             "repair",
             InjectedBug::RepairWithoutQuorum,
             "a member is repaired although no quorum runs without it",
+        ),
+        (
+            "early-read",
+            InjectedBug::ReadIgnoresEarlyCommits,
+            "a follower's read index ignores what another follower may have committed early",
         ),
     ];
 

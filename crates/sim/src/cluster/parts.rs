@@ -6,11 +6,12 @@ use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// The parts that can be disabled. The broadest come first, because [`shrink`] tries them in this order.
-pub const PARTS: [&str; 46] = [
+pub const PARTS: [&str; 47] = [
     "faults",
     "operations",
     "policies",
     "fast-failover",
+    "early-commit",
     "fitness",
     "gray",
     "idle",
@@ -63,6 +64,7 @@ impl Options {
             "operations" => (self.operations, self.spares) = (Operations::None, 0),
             "policies" => self.policies = Policies::PLAIN,
             "fast-failover" => self.policies.fast_failover = FastFailover::None,
+            "early-commit" => self.policies.early_commit = false,
             "fitness" => self.policies.fitness = FitnessPolicy::None,
             "gray" => self.has_gray_faults = false,
             "haste" => self.think = (50_000, 400_000),

@@ -36,6 +36,8 @@ pub struct Policies {
     pub corruption_check: Option<Kind>,
     pub auto_defrag: bool,
     pub fast_failover: FastFailover,
+    /// The feature gate `EarlyCommit`, on the members that have `FastFailover`.
+    pub early_commit: bool,
     pub fitness: FitnessPolicy,
 }
 
@@ -52,6 +54,7 @@ impl Policies {
         corruption_check: None,
         auto_defrag: false,
         fast_failover: FastFailover::All,
+        early_commit: true,
         fitness: FitnessPolicy::Default,
     };
 
@@ -86,6 +89,7 @@ impl Policies {
                 1..=3 => FastFailover::Mixed,
                 _ => FastFailover::All,
             },
+            early_commit: true,
             fitness: FitnessPolicy::Default,
         }
     }

@@ -6,6 +6,7 @@ use raft::Storage;
 use super::*;
 
 mod departure;
+mod early_commit;
 mod failover;
 mod fitness;
 mod lagging;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use api::pb::etcdserverpb::LeaseCheckpointRequest;
-use api::{LeaseId, MemberId};
+use api::{LeaseId, MemberId, Term};
 use member::lessor::call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
 use member::propose::Body;
-use member::replicate::{Input, Proposal, ReadContext};
+use member::replicate::{Input, Proposal, ReadContext, Witness};
 use prost::Message;
 
 use super::super::SECOND;
@@ -21,6 +21,7 @@ const STEP_TIMEOUT: u64 = 2 * SECOND;
 #[derive(Clone, Copy, Debug)]
 pub struct Forward {
     pub from: MemberId,
+    pub term: Term,
     /// The forwarding member's incarnation number, and the token of its waiting call.
     pub token: (u64, u64),
     pub lease: LeaseId,
@@ -201,7 +202,7 @@ impl Incarnation {
 
     fn run_lease_step(&mut self, active: ActiveCall, step: Step, out: &mut Output) -> Result<(), Stop> {
         let token = self.handles.ids.next();
-        let (lease, query) = (active.call.id(), active.call.query());
+        let (lease, query, term) = (active.call.id(), active.call.query(), active.call.term());
         let (caller, is_batched) = (active.caller, active.is_batched);
         let (after, event) = match &step {
             Step::Done(result) => {
@@ -215,8 +216,13 @@ impl Incarnation {
         self.lease_calls.insert(token, active);
         match step {
             Step::Confirm => {
-                let leases = if is_batched { Vec::new() } else { vec![lease] };
-                self.confirm(token, Waiter::Lease, Input::Confirm(ReadContext(token), leases), out)
+                let input = match caller {
+                    Caller::Member(Forward { from: member, term, .. }) if is_batched => {
+                        Input::ConfirmWith(ReadContext(token), Witness { member, term })
+                    }
+                    _ => Input::Confirm(ReadContext(token), vec![lease]),
+                };
+                self.confirm(token, Waiter::Lease, input, out)
             }
             Step::ReadIndex => self.confirm(token, Waiter::Lease, Input::Read(ReadContext(token)), out),
             Step::ResetCheckpoint(checkpoint) => {
@@ -230,6 +236,7 @@ impl Incarnation {
             Step::Forward(leader) => {
                 let forward = Forward {
                     from: self.member,
+                    term,
                     token: (self.number, token),
                     lease,
                     query,

@@ -234,6 +234,8 @@ impl Incarnation {
         };
         if is_etcd {
             replicator.disable_fast_failover();
+        } else if policies.early_commit {
+            replicator.enable_early_commit();
         }
         let fitness = policies.fitness.settings(parts.member_id, number).filter(|_| !is_etcd);
         fitness.into_iter().for_each(|settings| replicator.enable_fitness(settings));
@@ -363,6 +365,12 @@ impl Incarnation {
             }
             if self.injected == Some(InjectedBug::RetryWithoutFence) {
                 message.term = None;
+            }
+        }
+        if message.r#type() == raftpb::MessageType::MsgReadIndexResp && message.reject_hint() > message.index() {
+            out.reached.push("a read index covered entries that the leader had not committed");
+            if self.injected == Some(InjectedBug::ReadIgnoresEarlyCommits) {
+                message.reject_hint = None;
             }
         }
         if !std::mem::replace(&mut self.has_heard_peer, true) {

@@ -1,0 +1,175 @@
+//! Lets a follower commit without the leader's commit message. `ARCHITECTURE.md` has the argument, and `tests/model`
+//! checks it.
+//!
+//! Invariants:
+//!
+//! - A leader announces only what it has synced, only to a voter that forms a quorum with it, and never while its Raft
+//!   log holds an unapplied membership change.
+//! - A follower commits only an entry of the leader's term that is announced, and that it has synced too.
+//! - Every read index covers all that was announced when its request reached the leader.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use api::pb::raftpb::{Message, MessageType};
+use raft::Role;
+use raft::progress::ProgressState;
+
+use super::{Effects, Replicator};
+
+/// In `reject_hint` of a MsgHeartbeatResp or a MsgReadIndex, where Raft does not use it: the sender commits early.
+const COMMITS_EARLY: u64 = 2;
+/// Further requests are dropped, and their senders retry.
+const MAX_WAITING_REQUESTS: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct EarlyCommit {
+    is_enabled: bool,
+    /// The term and index of the newest announcement that this member has received.
+    received: (u64, u64),
+    leading: Leading,
+}
+
+#[derive(Debug, Default)]
+struct Leading {
+    /// The highest index that any follower was told.
+    announced: u64,
+    /// The followers that commit early, and the index that each was told.
+    followers: BTreeMap<u64, u64>,
+    /// Read index requests that wait until the index with them is committed here.
+    waiting: VecDeque<(u64, Message)>,
+    /// This step handles a follower's acknowledgement.
+    is_acknowledged: bool,
+}
+
+impl EarlyCommit {
+    pub fn role_changed(&mut self) {
+        self.leading = Leading::default();
+    }
+
+    /// Entries up to this index may have been acknowledged to clients, although this leader has not committed them.
+    pub fn announced(&self) -> u64 {
+        self.leading.announced
+    }
+
+    /// Takes each message from a peer in this member's term, before Raft does.
+    pub fn note(&mut self, message: &Message) {
+        let leading = &mut self.leading;
+        match message.r#type() {
+            MessageType::MsgAppResp => leading.is_acknowledged = !message.reject(),
+            MessageType::MsgHeartbeatResp if self.is_enabled && message.reject_hint() & COMMITS_EARLY != 0 => {
+                leading.followers.entry(message.from()).or_default();
+            }
+            MessageType::MsgHeartbeatResp => drop(leading.followers.remove(&message.from())),
+            _ => {}
+        }
+    }
+
+    /// Whether an append only tells a follower a commit index that it reaches alone. Raft sends the empty appends that
+    /// reveal lost ones after heartbeats and rejections, so those stay.
+    pub fn is_redundant(&self, message: &Message) -> bool {
+        let was_told = || {
+            self.leading
+                .followers
+                .get(&message.to())
+                .is_some_and(|told| message.commit() <= *told)
+        };
+        self.leading.is_acknowledged
+            && message.r#type() == MessageType::MsgApp
+            && message.entries.is_empty()
+            && was_told()
+    }
+
+    pub fn declare_support(&self, message: &mut Message, member: u64) {
+        // A former leader forwards the requests of other members.
+        let is_own = self.is_enabled && message.from() == member;
+        if is_own && matches!(message.r#type(), MessageType::MsgHeartbeatResp | MessageType::MsgReadIndex) {
+            message.reject_hint = Some(COMMITS_EARLY);
+        }
+    }
+}
+
+/// An announcement is a heartbeat with an index, which a member that does not expect it takes for an ordinary one.
+pub(super) fn is_announcement(message: &Message) -> bool {
+    message.r#type() == MessageType::MsgHeartbeat && message.index() != 0
+}
+
+impl Replicator {
+    /// Turns early commits on, both as a leader and as a follower. Call it before the first step.
+    pub fn enable_early_commit(&mut self) {
+        self.early.is_enabled = true;
+    }
+
+    pub(super) fn receive_announcement(&mut self, message: &Message) {
+        if self.early.is_enabled && message.from() == self.leader && message.term() == self.term() {
+            self.early.received = self.early.received.max((message.term(), message.index()));
+        }
+    }
+
+    pub(super) fn commit_early(&mut self) {
+        let (term, index) = self.early.received;
+        self.node.commit_synced(term, index);
+    }
+
+    /// Runs at the end of each step.
+    pub(super) fn announce_sync(&mut self, effects: &mut Effects) {
+        self.early.leading.is_acknowledged = false;
+        if self.role != Role::Leader || self.early.leading.followers.is_empty() {
+            return;
+        }
+        let own = self.node.progress().find(|(id, _)| *id == self.member.0);
+        let (synced, state) = (own.map_or(0, |(_, own)| own.matched), self.node.basic_status().hard_state);
+        let is_news = synced > state.commit().max(self.early.announced());
+        if !is_news || !self.knows_commit_index() || self.node.has_pending_conf_change() {
+            return;
+        }
+        let leading = &mut self.early.leading;
+        for (id, progress) in self.node.progress() {
+            let is_eligible = progress.state == ProgressState::Replicate && self.node.is_quorum_with(id);
+            let Some(told) = leading.followers.get_mut(&id).filter(|_| is_eligible && !progress.is_learner) else {
+                continue;
+            };
+            (*told, leading.announced) = (synced, synced);
+            effects.send(Message {
+                r#type: Some(MessageType::MsgHeartbeat as i32),
+                from: Some(self.member.0),
+                to: Some(id),
+                term: state.term,
+                index: Some(synced),
+                ..Message::default()
+            });
+        }
+    }
+
+    /// Serves a peer's read index request.
+    ///
+    /// An announced entry may yet be lost with its leader, and etcd would wait for its index until further writes
+    /// reach it. So only a follower that commits early is told of such entries, and other requests wait here.
+    pub(super) fn receive_read_index_request(&mut self, request: Message, effects: &mut Effects) {
+        let announced = self.early.announced();
+        if announced <= self.commit {
+            self.serve_read_index(request, effects);
+        } else if request.reject_hint() & COMMITS_EARLY != 0 && self.is_confirmed_by(&request) {
+            effects.send(Message {
+                reject_hint: Some(announced),
+                ..self.read_index_response(request)
+            });
+        } else if self.early.leading.waiting.len() < MAX_WAITING_REQUESTS {
+            self.early.leading.waiting.push_back((announced, request));
+        }
+    }
+
+    pub(super) fn serve_waiting_requests(&mut self, effects: &mut Effects) {
+        let committed = self.node.basic_status().hard_state.commit();
+        while let Some((_, request)) = self.early.leading.waiting.pop_front_if(|(index, _)| *index <= committed) {
+            self.serve_read_index(request, effects);
+        }
+    }
+
+    /// Raises the read index of clients' reads to what the leader had announced. Fitness probes keep the commit index,
+    /// because a member does not lag for lack of entries that no quorum has.
+    pub(super) fn cover_announced(&self, response: &mut Message) {
+        if response.entries.first().is_some_and(|entry| self.reads.is_in_flight(entry.data())) {
+            response.index = Some(response.index().max(response.reject_hint()));
+        }
+    }
+}
