@@ -418,7 +418,7 @@ fn empty_store_raises_no_false_corrupt_alarm() {
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(362, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(721, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
@@ -441,7 +441,7 @@ fn watch_has_no_gap_during_snapshot_install() {
 #[test]
 fn leases_outlive_a_slow_catch_up() {
     holds_on_path(
-        9,
+        66,
         &of_members(3),
         "a leader with leases waited for its quorum for longer than a TTL",
     );
