@@ -4,7 +4,7 @@
 //! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
 //! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
 //!
-//! It reads only the headers of the records that it deletes. The hash comes from the backend's checksums.
+//! It looks up only the headers of the records that it deletes. The hash comes from the backend's checksums.
 
 use std::sync::Arc;
 

@@ -100,7 +100,7 @@ impl Replicator {
     }
 
     pub(super) fn receive_announcement(&mut self, message: &Message) {
-        if self.early.is_enabled && message.from() == self.leader && message.term() == self.term() {
+        if self.early.is_enabled && message.term() == self.term() {
             self.early.received = self.early.received.max((message.term(), message.index()));
         }
     }
@@ -118,16 +118,19 @@ impl Replicator {
         }
         let own = self.node.progress().find(|(id, _)| *id == self.member.0);
         let (synced, state) = (own.map_or(0, |(_, own)| own.matched), self.node.basic_status().hard_state);
-        let is_news = synced > state.commit().max(self.early.announced());
-        if !is_news || !self.knows_commit_index() || self.node.has_pending_conf_change() {
+        if synced <= state.commit() || !self.knows_commit_index() || self.node.has_pending_conf_change() {
             return;
         }
         let leading = &mut self.early.leading;
         for (id, progress) in self.node.progress() {
-            let is_eligible = progress.state == ProgressState::Replicate && self.node.is_quorum_with(id);
-            let Some(told) = leading.followers.get_mut(&id).filter(|_| is_eligible && !progress.is_learner) else {
+            let Some(told) = leading.followers.get_mut(&id).filter(|told| **told < synced) else {
                 continue;
             };
+            // Reads wait for what is announced, and must not wait until a follower has caught up.
+            let was_sent = progress.state == ProgressState::Replicate && progress.next > synced;
+            if !was_sent || progress.is_learner || !self.node.is_quorum_with(id) {
+                continue;
+            }
             (*told, leading.announced) = (synced, synced);
             effects.send(Message {
                 r#type: Some(MessageType::MsgHeartbeat as i32),
@@ -165,8 +168,8 @@ impl Replicator {
         }
     }
 
-    /// Raises the read index of clients' reads to what the leader had announced. Fitness probes keep the commit index,
-    /// because a member does not lag for lack of entries that no quorum has.
+    /// Raises the read index of clients' reads to what the leader had announced. Fitness probes use the commit index,
+    /// because this member does not lag for lack of entries that no quorum has.
     pub(super) fn cover_announced(&self, response: &mut Message) {
         if response.entries.first().is_some_and(|entry| self.reads.is_in_flight(entry.data())) {
             response.index = Some(response.index().max(response.reject_hint()));

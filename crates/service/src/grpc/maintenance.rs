@@ -144,6 +144,10 @@ pub async fn snapshot(
     responses: Responses,
 ) -> Result<(), Status> {
     let _: pb::SnapshotRequest = decode(requests.single().await?)?;
+    // A follower may have acknowledged writes that this leader has yet to commit. Without a quorum, it saves what it has.
+    if node.leads() {
+        node.catch_up().await;
+    }
     node.commit().await?;
     let started = Instant::now();
     let mut reader = SnapshotReader::new(&node);

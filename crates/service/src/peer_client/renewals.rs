@@ -30,7 +30,7 @@ const WITNESS: &str = "quorate-witness";
 /// The next call begins after this time, even if the last has no response yet.
 const CALL_GAP: Duration = Duration::from_millis(2);
 /// For each leader. Every call needs a connection.
-const MAX_CALLS: usize = 16;
+const MAX_CALLS: usize = 32;
 /// Calls that hang block all renewals, so they time out after a quarter of the request's timeout.
 const CALL_TIMEOUT_DIVISOR: u32 = 4;
 /// The first caller may have little time left, and the others must not inherit that.

@@ -29,9 +29,10 @@ impl Heartbeats {
 
     /// Counts and logs the late heartbeats among outgoing messages.
     pub(super) fn observe(&mut self, messages: &[Message], metrics: &Metrics) {
+        // One with an index only announces a sync, and resets no election timer.
         let heartbeats = messages
             .iter()
-            .filter(|message| message.r#type == Some(MessageType::MsgHeartbeat as i32));
+            .filter(|message| message.r#type == Some(MessageType::MsgHeartbeat as i32) && message.index() == 0);
         for to in heartbeats.map(|message| message.to.unwrap_or(0)) {
             let Some(late) = self.record_sent(to, Instant::now()) else {
                 continue;

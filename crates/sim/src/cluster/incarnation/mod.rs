@@ -234,7 +234,11 @@ impl Incarnation {
         };
         if is_etcd {
             replicator.disable_fast_failover();
-        } else if policies.early_commit {
+        }
+        // In a mixed cluster, a member may also be of a release that has only fast failover.
+        let is_previous =
+            policies.fast_failover == FastFailover::Mixed && (parts.member_id.0 >> 16 ^ number).is_multiple_of(3);
+        if policies.early_commit && !is_etcd && !is_previous {
             replicator.enable_early_commit();
         }
         let fitness = policies.fitness.settings(parts.member_id, number).filter(|_| !is_etcd);

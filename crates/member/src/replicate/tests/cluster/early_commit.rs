@@ -139,3 +139,15 @@ fn a_witness_confirms_a_renewal_only_if_it_completes_the_quorum_in_the_same_term
         assert_eq!(cluster.sent.contains(&MessageType::MsgHeartbeat), has_heartbeats, "{members}");
     }
 }
+
+#[test]
+fn reads_do_not_wait_for_entries_that_no_follower_was_sent() {
+    let (mut cluster, leader, [one, other]) = cluster_of(3, &[]);
+    cluster.partitioned[other] = true;
+    cluster.step(leader, Input::PeerUnreachable(MemberId(other as u64 + 1)));
+    cluster.lost = Some((one, MessageType::MsgApp));
+    let window = crate::limits::MAX_INFLIGHT_MESSAGES as u64;
+    (0..window + 5).for_each(|id| cluster.step(leader, propose(id..id + 1)));
+    let leader = &cluster.members[leader];
+    assert_eq!(leader.early.announced(), leader.commit + window);
+}
