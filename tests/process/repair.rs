@@ -256,6 +256,36 @@ async fn a_lone_member_refuses_the_damaged_key_until_it_is_overwritten() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
+async fn a_large_database_is_verified_after_startup() {
+    const UNSCANNED: &str = "restored the key index from the checksum file";
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = lone_member(dir.path());
+    write_setting(&cluster).await;
+    let large = "v".repeat(1 << 20);
+    for key in 0..65 {
+        cluster.put(0, &key.to_string(), &large).await;
+    }
+    stop(&mut cluster, 0);
+    cluster.restart(0);
+    wait_for_line(&cluster, 0, "verified the database after startup").await;
+    assert_eq!(cluster.get(0, "64", false).await, Some(large));
+
+    cluster.kill(0);
+    damage(&cluster.specs[0]).await;
+    cluster.restart(0);
+    wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 1").await;
+    let record = cluster.specs[0].data.join("member/quarantine");
+    until(async || ensure(record.exists(), "no record"), || cluster.log(0)).await;
+    assert_eq!(cluster.log(0).matches(UNSCANNED).count(), 2);
+
+    stop(&mut cluster, 0);
+    cluster.restart(0);
+    assert!(read_setting(&cluster, 0).await.unwrap_err().contains(DATA_LOSS));
+    assert_eq!(cluster.log(0).matches(UNSCANNED).count(), 2, "a quarantined member scans");
+}
+
+#[tokio::test]
 async fn a_quarantine_is_recorded_once_the_disk_allows_it() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = lone_member(dir.path());

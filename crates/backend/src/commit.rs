@@ -69,10 +69,10 @@ impl Committer {
             Some(sealed) => {
                 // Cleared only if the commit succeeds.
                 self.failed = true;
-                let checks = write(&shared, &sealed, on_stage)?;
+                let checks = write(&shared, &sealed, on_stage).inspect_err(|error| shared.note_failure(error))?;
                 shared.publish(sealed.end.applied, checks.clone());
                 if let Some((journal, checks)) = shared.journal().zip(checks) {
-                    journal.lock().committed(&checks.sums, shared.db.begin_read().fingerprint());
+                    journal.lock().committed(&checks.sums, &shared.db);
                 }
                 self.failed = false;
                 self.written.retain(|epoch| Arc::strong_count(epoch) > 1);
@@ -107,7 +107,8 @@ impl Committer {
         let shared = self.slot.load_full();
         // With larger pages, a step must not write more, or WAL syncs would wait for it.
         let scaled = max_pages / (shared.db.page_size() / 4096).max(1);
-        let reclaimed = shared.db.reclaim(scaled.max(max_pages.min(8)))?;
+        let reclaimed = shared.db.reclaim(scaled.max(max_pages.min(8))).map_err(BackendError::from);
+        let reclaimed = reclaimed.inspect_err(|error| shared.note_failure(error))?;
         // Replace the base at once, because the old one pins the pages that were moved.
         shared.rebase(shared.checks());
         self.failed = false;
@@ -148,7 +149,8 @@ fn next_checks(shared: &Shared, sealed: &EpochView, small: u64) -> Option<Arc<Ch
         small: before.sums.small.wrapping_add(small),
         consistent_index: sealed.end.applied.map_or(before.sums.consistent_index, |(index, _)| index.0),
     };
-    shared.journal()?.lock().prepare(&sums, &added, &deleted);
+    let values = sealed.puts().map(|put| &put.value[..]);
+    shared.journal()?.lock().prepare(&sums, added.iter().zip(values), &deleted);
     Some(Arc::new(Checks {
         sums,
         header: before.header,

@@ -27,6 +27,9 @@ impl<'v> KeyReader<'v> {
         after: &mut Option<checksums::Entries<'v>>,
     ) -> Result<Option<Value<'v>>, BackendError> {
         let value = value.map_err(|error| self.view.damaged(error))?;
+        if value.is_some_and(|value| value.len() > MAX_UNPREFETCHED_BYTES) {
+            key.with_bytes(|key| self.bucket.prefetch(key));
+        }
         if let Some(checks) = self.view.checks() {
             let position = Position::of(key);
             let is_wanted = |entry: &&checksums::Entry| entry.position == position;
@@ -74,6 +77,9 @@ impl<'v> KeyReader<'v> {
         })
     }
 }
+
+/// Above this size, a system call costs little beside the checksum of the value.
+const MAX_UNPREFETCHED_BYTES: usize = 16 << 10;
 
 /// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
 const MAX_FORWARD_STEPS: i64 = 8;

@@ -13,7 +13,7 @@
 //! | `pending` | the append-only buffer of uncommitted batches |
 //! | `view`, `keys` | reading the file and the pending batches as one database |
 //! | `commit` | writing the pending batches to the file |
-//! | `checksums` | detecting damage to the file's content |
+//! | `checksums` | detecting damage to the file's content; starting without a scan |
 //! | `open` | opening the file and creating the buckets |
 //! | `schema` | the keys and encodings of the small buckets (all except `key`) |
 
@@ -42,7 +42,7 @@ use world::fail;
 pub use batch::{Batch, RevisionKey};
 pub use bolt::{OpenError, Reclaimed, Stage};
 pub use bucket::Bucket;
-pub use checksums::{Checksums, Digest, Unusable, remove_checksums};
+pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums};
 pub use commit::{Committed, Committer};
 pub use error::BackendError;
 pub use keys::{AscendingReader, Entries, KeyReader};
@@ -50,7 +50,7 @@ pub use open::Options;
 pub use records::RecordSum;
 pub use view::{ReadView, Value, Visit};
 
-use checksums::{Checks, Journal, Startup};
+use checksums::{Checks, Journal, Started, Startup};
 use pending::{Epoch, EpochView};
 use view::State;
 use world::recovery::{RecoveryPath, mark};
@@ -84,7 +84,14 @@ pub(crate) struct Shared {
     batch_limit: usize,
     /// With checksums: set until the keys are read, and `journal` afterward.
     startup: Mutex<Option<Startup>>,
-    journal: OnceLock<(Arc<Mutex<Journal>>, Option<Unusable>)>,
+    journal: OnceLock<OpenJournal>,
+}
+
+/// The checksum file, and how startup used it.
+struct OpenJournal {
+    file: Arc<Mutex<Journal>>,
+    rebuilt: Option<Unusable>,
+    is_scanned: bool,
 }
 
 /// The size of the uncommitted batches.
@@ -183,12 +190,21 @@ impl Backend {
         let Some(startup) = shared.startup.lock().take() else {
             return walk(&mut |_, _| {});
         };
-        let started = startup.finish(view.base(), walk)?;
-        let journal = started.journal.clone();
-        shared.db.announce_commits(move |fingerprint| journal.lock().announce(fingerprint));
-        shared.journal.get_or_init(|| (started.journal, started.rebuilt));
-        shared.rebase(Some(Arc::new(started.checks)));
+        shared.start_checks(startup.finish(&shared.db, walk)?);
         Ok(())
+    }
+
+    /// Replaces [`Backend::read_keys`] for a large database, and reads the checksum file instead. If it returns false,
+    /// the caller must discard what `visit` has received, and call `read_keys`.
+    pub fn read_outlines(&self, visit: VisitOutlines<'_>) -> bool {
+        let shared = self.slot.load_full();
+        let startup = shared.startup.lock().take_if(|startup| startup.skip_scan(&shared.db, visit));
+        startup.map(|startup| shared.start_checks(startup.finish_without_scan())).is_some()
+    }
+
+    /// Whether [`Backend::read_outlines`] has replaced the scan, so that opening has not verified the database.
+    pub fn is_unscanned(&self) -> bool {
+        self.slot.load().journal.get().is_some_and(|journal| !journal.is_scanned)
     }
 
     /// The first damage that a read of this database has found.
@@ -203,12 +219,12 @@ impl Backend {
 
     /// Why the checksums were computed from the database's content, so that they prove nothing about earlier damage.
     pub fn rebuilt_checksums(&self) -> Option<Unusable> {
-        self.slot.load().journal.get()?.1
+        self.slot.load().journal.get()?.rebuilt
     }
 
     /// Takes the last failure to write the checksum file. Never waits for the disk.
     pub fn take_checksum_failure(&self) -> Option<std::io::Error> {
-        self.slot.load().journal.get()?.0.try_lock()?.failure.take()
+        self.slot.load().journal.get()?.file.try_lock()?.failure.take()
     }
 
     /// Bytes up to the file's high-water mark as of the last commit ("db size", the quota's measure).
@@ -316,7 +332,29 @@ impl Shared {
     }
 
     pub(crate) fn journal(&self) -> Option<&Mutex<Journal>> {
-        Some(&self.journal.get()?.0)
+        Some(&self.journal.get()?.file)
+    }
+
+    fn start_checks(
+        &self,
+        Started {
+            checks,
+            journal,
+            rebuilt,
+            is_scanned,
+        }: Started,
+    ) {
+        let file = journal.clone();
+        self.db.announce_commits(move |commit| journal.lock().announce(commit));
+        self.journal.get_or_init(|| OpenJournal { file, rebuilt, is_scanned });
+        self.rebase(Some(Arc::new(checks)));
+    }
+
+    /// A commit that met a corrupt page would meet it again after a restart, unless that scans the database.
+    pub(crate) fn note_failure(&self, error: &BackendError) {
+        if !matches!(error, BackendError::Commit(bolt::CommitError::Disk { .. })) {
+            self.journal().inspect(|journal| journal.lock().require_scan());
+        }
     }
 
     fn append(&self, batch: Batch) {

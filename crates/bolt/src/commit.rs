@@ -15,7 +15,7 @@ use crate::spill::{Segment, Spill};
 use crate::tree::{Child, NodeId, Tree};
 use crate::version::Version;
 use crate::write::{CommitStats, OpenBucket, ROOT, WriteTx};
-use crate::{CommitError, PageError, PageFault};
+use crate::{Announcement, CommitError, PageError, PageFault};
 
 /// As in bbolt, a file above this size grows in steps of this size.
 const GROWTH_BYTES: u64 = 16 << 20;
@@ -88,7 +88,13 @@ impl WriteTx<'_> {
         let base = Arc::clone(&self.tree.base);
         let writer: &mut Writer = &mut self.writer;
         if let Some(announce) = &mut writer.announce {
-            announce(prepared.meta.fingerprint());
+            let pages = |run: &Run| run.start..run.end();
+            announce(Announcement {
+                fingerprint: prepared.meta.fingerprint(),
+                size: prepared.meta.bytes(),
+                allocated: prepared.segments.iter().map(|segment| pages(&segment.run)).collect(),
+                freed: prepared.freed.iter().map(pages).collect(),
+            });
         }
         let written = write_out(writer, &base, &mut prepared);
         if let Err(error) = &written {

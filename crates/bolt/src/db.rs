@@ -10,7 +10,7 @@ use crate::merge::MergeCursor;
 use crate::open::DeferredWalk;
 use crate::reclaim::Plan;
 use crate::version::{FileHandle, Version};
-use crate::{CommitError, ReadTx, WriteTx};
+use crate::{Announcement, CommitError, ReadTx, WriteTx};
 
 /// How a database is opened.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ pub(crate) struct Writer {
     pub merge_cursor: MergeCursor,
     pub plan: Option<Plan>,
     pub deferred: Option<DeferredWalk>,
-    pub announce: Option<Box<dyn FnMut(u64) + Send>>,
+    pub announce: Option<Box<dyn FnMut(Announcement) + Send>>,
 }
 
 impl Db {
@@ -142,8 +142,8 @@ impl Db {
         WriteTx::new(self, writer, base)
     }
 
-    /// Calls `announce` with the [`ReadTx::fingerprint`] of each later commit, before any of its pages is written.
-    pub fn announce_commits(&self, announce: impl FnMut(u64) + Send + 'static) {
+    /// Calls `announce` for each later commit, before any of its pages is written.
+    pub fn announce_commits(&self, announce: impl FnMut(Announcement) + Send + 'static) {
         self.writer.lock().announce = Some(Box::new(announce));
     }
 

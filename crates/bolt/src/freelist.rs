@@ -281,6 +281,12 @@ impl Freelist {
         free.into_iter().for_each(|run| self.free_run(run));
     }
 
+    /// The free and the pending runs, in no order.
+    pub fn unused(&self) -> impl Iterator<Item = Run> {
+        let free = self.runs.iter().map(|(start, len)| Run { start: *start, len: *len });
+        free.chain(self.pending.iter().flat_map(|group| &group.runs).map(|(run, _)| *run))
+    }
+
     /// All free and pending pages, ascending: the content of a stored freelist.
     pub fn all(&self) -> Vec<PageId> {
         let mut ids: Vec<PageId> = self.runs.iter().flat_map(|(start, len)| *start..start + len).collect();

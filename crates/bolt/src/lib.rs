@@ -17,6 +17,7 @@
 //! | `walk`, `check` | traversal of all pages; the consistency check |
 //! | `readahead` | prefetching for long scans |
 //! | `freelist` | free and pending pages; allocation |
+//! | `used` | the pages in use, for callers that keep them across restarts |
 //! | `open`, `db` | opening and creating a file; the writer's state |
 //! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
 //! | `reclaim`, `merge`, `compact`, `image` | online defragmentation; copying to a new file; the snapshot image |
@@ -41,6 +42,7 @@ mod spill;
 mod split;
 mod stats;
 mod tree;
+mod used;
 mod version;
 mod walk;
 mod write;
@@ -54,6 +56,7 @@ pub use error::{CommitError, OpenError, PageError, PageFault, TxError};
 pub use read::{Bucket, ReadTx};
 pub use reclaim::Reclaimed;
 pub use stats::BucketStats;
+pub use used::{Announcement, UsedPages};
 pub use write::{BucketId, CommitStats, WriteTx};
 
 /// The longest key, in bytes.

@@ -8,13 +8,13 @@ use world::recovery::{RecoveryPath, mark};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::check::Fault;
-use crate::db::{Db, Options, Verify};
+use crate::db::{Db, Options, Verify, Writer};
 use crate::freelist::{Freelist, Run, read_stored};
 use crate::meta::{META_BYTES, Meta, MetaFault, NO_FREELIST};
 use crate::page::{FREELIST, Header, LEAF, MAX_PAGE_SIZE, MIN_PAGE_SIZE};
 use crate::version::{FileHandle, Version};
 use crate::walk::{PageSet, Visit, Walk, WalkControl};
-use crate::{OpenError, PageFault, ReadTx};
+use crate::{OpenError, PageFault, ReadTx, UsedPages};
 
 /// bbolt reads this many bytes to find the first meta page, and finds none in a shorter file.
 pub(crate) const PROBE_BYTES: u64 = 4096;
@@ -109,10 +109,30 @@ impl Db {
             Some(bucket) => checked_walk(version, |walk| walk.resume(reached, bucket.root, visit))?,
             None => reached,
         };
-        writer.freelist = load_freelist(version, Some(reached), older)?;
-        writer.freelist.release(version.meta.txid, Vec::new());
-        self.update_page_counts(&writer);
+        mark(RecoveryPath::FreePagesFound);
+        self.set_freelist(&mut writer, free_except(version, &reached, older));
         Ok(true)
+    }
+
+    /// As [`Db::finish_walk`], for a caller that knows which pages are used. It reads only the bucket's branches.
+    /// Returns false, and changes nothing, if they contradict `used`, or no walk was deferred.
+    pub fn skip_walk(&self, used: &UsedPages) -> bool {
+        let (mut writer, tx) = (self.writer.lock(), self.begin_read());
+        let fits = |deferred: &mut DeferredWalk| {
+            tx.bucket(deferred.bucket)
+                .is_ok_and(|bucket| used.fits(&tx.version, deferred.reached.clone(), bucket.map(|it| it.root)))
+        };
+        let Some(DeferredWalk { older, .. }) = writer.deferred.take_if(fits) else {
+            return false;
+        };
+        self.set_freelist(&mut writer, free_except(&tx.version, &used.set, older));
+        true
+    }
+
+    fn set_freelist(&self, writer: &mut Writer, freelist: Freelist) {
+        writer.freelist = freelist;
+        writer.freelist.release(self.current().meta.txid, Vec::new());
+        self.update_page_counts(writer);
     }
 }
 
@@ -318,15 +338,19 @@ fn load_freelist(version: &Arc<Version>, walked: Option<PageSet>, older: Option<
         }
         PageSet::all_except(&ids, mark)
     };
-    let run = |(start, len)| Run { start, len };
+    Ok(free_except(version, &in_use, older))
+}
+
+fn free_except(version: &Version, in_use: &PageSet, older: Option<Meta>) -> Freelist {
+    let (mark, run) = (version.meta.mark, |(start, len)| Run { start, len });
     let Some(older) = older else {
-        return Ok(Freelist::from_runs(in_use.gaps(2, mark).map(run)));
+        return Freelist::from_runs(in_use.gaps(2, mark).map(run));
     };
-    let either = union_with_older(version, older, &in_use);
+    let either = union_with_older(version, older, in_use);
     let mut freelist = Freelist::from_runs(either.gaps(2, mark).map(run));
     let only_in_older = in_use.gaps(2, mark).flat_map(|(start, len)| either.runs(start, start + len));
     freelist.retire(version.meta.txid, &only_in_older.map(run).collect::<Vec<Run>>());
-    Ok(freelist)
+    freelist
 }
 
 /// The pages in use, plus those that only the older meta page references. A page that both reference is unchanged, and

@@ -93,6 +93,13 @@ impl<'t> Bucket<'t> {
         Ok(self.find(key)?.filter(|(_, leaf)| !leaf.is_bucket()).map(|(_, leaf)| leaf.value))
     }
 
+    /// Prefetches the leaf that holds a key. Otherwise a large value that is not cached is read a page at a time.
+    pub fn prefetch(&self, key: &[u8]) {
+        if let Ok(Some((node, _))) = self.find(key) {
+            self.version.prefetch_below(node.id);
+        }
+    }
+
     /// The nested bucket of this name.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'t>>, PageError> {
         match self.find(name)? {

@@ -32,7 +32,7 @@ impl Version {
     }
 
     /// Prefetches a page's overflow pages and children, which are known only from the page itself.
-    fn prefetch_below(&self, id: PageId) {
+    pub fn prefetch_below(&self, id: PageId) {
         // The reader reports corruption when it reaches the page.
         let Ok((header, data)) = self.raw(id) else { return };
         self.prefetch(id + 1..id + 1 + u64::from(header.overflow));
@@ -50,7 +50,7 @@ impl Version {
         }
     }
 
-    fn prefetch(&self, pages: Range<PageId>) {
+    pub fn prefetch(&self, pages: Range<PageId>) {
         if !pages.is_empty() {
             let offset = |id| id as usize * self.handle.page_size;
             self.map.read_ahead(offset(pages.start)..offset(pages.end));

@@ -1,11 +1,14 @@
 //! Visits every reachable page once, and reports the faults that bbolt rejects. Used by `check`, and to rebuild the
 //! freelist on open.
 
+use std::ops::Range;
+
 use crate::check::{Fault, Hex, PageCounts, Stack, page_fault};
 use crate::page::{BRANCH, BUCKET_FLAG, Header, LEAF, MAX_DEPTH, NodeRef, PageId};
 use crate::version::{Root, Version};
 
 /// A bitmap of page IDs below a high-water mark.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PageSet(Vec<u64>);
 
 impl PageSet {
@@ -27,6 +30,18 @@ impl PageSet {
         let was = *word & bit != 0;
         *word |= bit;
         was
+    }
+
+    pub fn set_range(&mut self, mut pages: Range<PageId>, inside: bool) {
+        while !pages.is_empty() {
+            let len = (64 - pages.start % 64).min(pages.end - pages.start);
+            let (word, bits) = (
+                &mut self.0[(pages.start / 64) as usize],
+                u64::MAX >> (64 - len) << (pages.start % 64),
+            );
+            *word = if inside { *word | bits } else { *word & !bits };
+            pages.start += len;
+        }
     }
 
     pub fn contains(&self, id: PageId) -> bool {
@@ -85,8 +100,8 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
     buckets: Vec<Root<'v>>,
     stack: Vec<PageId>,
     stopped: bool,
-    /// False if the walk skips subtrees, which would make readahead wasteful.
-    use_readahead: bool,
+    /// Pages that were reached before are no faults, and are not read. That would make readahead wasteful.
+    skips_pages: bool,
     /// A bucket to skip, directly nested in the first one walked.
     skipped_bucket: Option<&'static [u8]>,
     /// Receives the entries of the first bucket walked.
@@ -110,7 +125,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
             buckets: Vec::new(),
             stack: Vec::new(),
             stopped: false,
-            use_readahead: true,
+            skips_pages: false,
             skipped_bucket: None,
             visit: None,
         }
@@ -118,7 +133,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
 
     /// Marks these pages as reached, so that the walk does not enter them.
     pub fn skip_pages(&mut self, pages: &PageSet) {
-        self.use_readahead = false;
+        self.skips_pages = true;
         let reached = &mut self.reached.0;
         reached.resize(reached.len().max(pages.0.len()), 0);
         reached.iter_mut().zip(&pages.0).for_each(|(reached, known)| *reached |= known);
@@ -187,7 +202,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
 
     /// Walks a page and its subtree, whose keys must be in `min..max`. Returns the highest key found.
     fn page(&mut self, id: PageId, min: Option<&'v [u8]>, max: Option<&'v [u8]>) -> Option<&'v [u8]> {
-        if self.stopped {
+        if self.stopped || self.skips_pages && self.reached.contains(id) {
             return None;
         }
         let (header, data) = match self.version.raw(id) {
@@ -268,7 +283,7 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
             };
             self.check_key_order(node.child(index), "branch", index, key, highest, max);
             let next = if index + 1 < node.count { node.key(index + 1) } else { max };
-            if self.use_readahead {
+            if !self.skips_pages {
                 self.version.read_ahead(node, index, index == 0);
             }
             found = self.page(node.child(index), Some(key), next);

@@ -55,6 +55,8 @@ pub const GATES: &[Gate] = &[
     // Not in etcd.
     gate("FastFailover", Stage::Beta),
     gate("FastLeaseKeepAlive", Stage::Beta),
+    // Not in etcd.
+    gate("FastStartup", Stage::Beta),
     gate("InitialCorruptCheck", Stage::Alpha),
     gate("LeaseCheckpoint", Stage::Alpha),
     gate("LeaseCheckpointPersist", Stage::Alpha),

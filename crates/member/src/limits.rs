@@ -43,6 +43,12 @@ pub const CATCH_UP_ENTRIES: u64 = 5_000;
 pub const SNAPSHOT_COUNT: u64 = 10_000;
 /// Bytes of entries applied between two disk snapshots: large requests reach this long before the count.
 pub const SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;
+/// From this size, startup restores the key index from the checksum file, and leaves verification to the scrubber. A scan
+/// of a smaller database takes about half a second on a slow disk.
+pub const LARGE_DATABASE_BYTES: u64 = 64 << 20;
+/// From this multiple of [`LARGE_DATABASE_BYTES`], which is 1 GiB, a scan after a power loss is worth a third sync in
+/// each commit.
+pub const SYNCED_CHECKSUMS_FACTOR: u64 = 16;
 /// Applied entries stay in memory up to [`SNAPSHOT_BYTES`] divided by this, which is 4 MiB.
 pub const MEMORY_SHARE: u64 = 16;
 #[deprecated(note = "lagging followers are served from the WAL")]

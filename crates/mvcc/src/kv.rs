@@ -66,6 +66,10 @@ impl<'a> Kv<'a> {
 
     /// Appends the stored form.
     pub fn encode_into(&self, out: &mut BytesMut) {
+        self.put(out);
+    }
+
+    fn put(&self, out: &mut impl BufMut) {
         put_bytes(out, KEY, self.key);
         put_number(out, CREATE_REVISION, self.create_revision);
         put_number(out, MOD_REVISION, self.mod_revision);
@@ -88,7 +92,7 @@ impl<'a> Kv<'a> {
     }
 }
 
-fn put_bytes(out: &mut BytesMut, field: u64, bytes: &[u8]) {
+fn put_bytes(out: &mut impl BufMut, field: u64, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.put_u8((field << 3 | 2) as u8);
         encode_varint(bytes.len() as u64, out);
@@ -96,7 +100,7 @@ fn put_bytes(out: &mut BytesMut, field: u64, bytes: &[u8]) {
     }
 }
 
-fn put_number(out: &mut BytesMut, field: u64, number: i64) {
+fn put_number(out: &mut impl BufMut, field: u64, number: i64) {
     if number != 0 {
         out.put_u8((field << 3) as u8);
         encode_varint(number as u64, out);
@@ -108,6 +112,27 @@ pub fn header_checksum(stored: &[u8]) -> u32 {
     let Ok(kv) = Kv::parse(stored) else { return 0 };
     let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease, kv.value.len() as i64];
     crc32c::crc32c_append(crc32c::crc32c(kv.key), numbers.map(i64::to_le_bytes).as_flattened())
+}
+
+/// Appends what the key index needs of a stored pair: its size, and the pair without its value and mod revision.
+pub fn outline(stored: &[u8], out: &mut Vec<u8>) {
+    if let Ok(kv) = Kv::parse(stored) {
+        encode_varint(kv.size().into(), out);
+        Kv {
+            value: &[],
+            mod_revision: 0,
+            ..kv
+        }
+        .put(out);
+    }
+}
+
+pub(crate) fn parse_outline(mut outline: &[u8]) -> Result<(Kv<'_>, u32), Malformed> {
+    let size = decode_varint(&mut outline)
+        .ok()
+        .and_then(|size| size.try_into().ok())
+        .ok_or(Malformed)?;
+    Ok((Kv::parse(outline)?, size))
 }
 
 /// Names the key of a stored pair, or the beginning of a long one.

@@ -1,5 +1,5 @@
-//! Rebuilds the key index, the current revision and the lease attachments in one pass over the `key` bucket. Runs at
-//! startup and when a snapshot is installed.
+//! Rebuilds the key index, the current revision and the lease attachments in one pass over the `key` bucket, or over
+//! its outlines in the checksum file. Runs at startup and when a snapshot is installed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::MvccError;
 use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, Stored};
-use crate::kv::Kv;
+use crate::kv::{Kv, Malformed, parse_outline};
 use crate::store::{Core, NEVER};
 use crate::usage::Usage;
 
@@ -42,9 +42,17 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let view = backend.view();
     let scheduled = compact_revision(&view, schema::SCHEDULED_COMPACT)?;
     let finished = compact_revision(&view, schema::FINISHED_COMPACT)?;
-    let index = KeyIndex::new();
-    let mut usage = Usage::default();
-    let newest = RecordLoader::default().read_into(&backend, &view, &index, &mut usage, attach)?;
+    let RecordLoader {
+        index,
+        usage,
+        newest,
+        leases,
+    } = match RecordLoader::from_outlines(&backend) {
+        Some(loaded) => loaded,
+        None => RecordLoader::from_scan(&backend, &view)?,
+    };
+    leases.into_iter().for_each(|(key, lease)| attach(LeaseId(lease), key.into()));
+    let newest = newest.map(|newest| newest.main);
 
     let previous = finished.unwrap_or(-1);
     let unfinished = scheduled
@@ -86,51 +94,77 @@ fn compact_revision(view: &ReadView, name: &'static [u8]) -> Result<Option<i64>,
     }
 }
 
-/// Converts the records of the `key` bucket for the index, and tracks the newest revision and the leases.
-#[derive(Default)]
-struct RecordLoader<'v> {
+/// A record as the index takes it.
+type IndexEntry<'k> = (&'k [u8], Revision, Stored, u32);
+
+/// Builds the index from the records of the `key` bucket, and tracks the newest revision and the leases.
+struct RecordLoader {
+    index: KeyIndex,
+    usage: Usage,
     newest: Option<Revision>,
     /// The lease of each live key that has one.
-    leases: HashMap<&'v [u8], i64>,
+    leases: HashMap<Box<[u8]>, i64>,
 }
 
-impl<'v> RecordLoader<'v> {
-    fn read_into(
-        mut self,
-        backend: &Backend,
-        view: &'v ReadView,
-        index: &KeyIndex,
-        usage: &mut Usage,
-        attach: &mut dyn FnMut(LeaseId, Bytes),
-    ) -> Result<Option<i64>, MvccError> {
-        let (mut batch, mut outcome) = (Vec::with_capacity(INDEX_BATCH), Ok(()));
+impl RecordLoader {
+    fn new() -> RecordLoader {
+        RecordLoader {
+            index: KeyIndex::new(),
+            usage: Usage::default(),
+            newest: None,
+            leases: HashMap::new(),
+        }
+    }
+
+    /// `None` if the database must be scanned, which also reports an invalid record.
+    fn from_outlines(backend: &Backend) -> Option<RecordLoader> {
+        let mut loader = RecordLoader::new();
+        let is_loaded = backend.read_outlines(&mut |outlines| {
+            let entries = outlines.iter().map(|(at, outline)| loader.entry(*at, parse_outline(outline)));
+            entries
+                .collect::<Result<Vec<_>, _>>()
+                .map(|mut entries| loader.add(&mut entries))
+                .is_ok()
+        });
+        is_loaded.then_some(loader)
+    }
+
+    fn from_scan(backend: &Backend, view: &ReadView) -> Result<RecordLoader, MvccError> {
+        let (mut loader, mut batch, mut outcome) = (RecordLoader::new(), Vec::with_capacity(INDEX_BATCH), Ok(()));
         backend.read_keys(view, &mut |key, value| {
             if outcome.is_ok() {
-                outcome = self.entry(key, value).map(|entry| batch.push(entry));
+                let at = RevisionKey::parse(key).ok_or_else(|| MvccError::NotARevision(key.to_vec()));
+                let sized = Kv::parse(value).map(|kv| (kv.clone(), kv.size()));
+                outcome = at.and_then(|at| loader.entry(at, sized)).map(|entry| batch.push(entry));
             }
             if batch.len() == INDEX_BATCH {
-                index.restore_sized(batch.drain(..), |key, change| usage.add(key, change));
+                loader.add(&mut batch);
             }
         })?;
         outcome?;
-        index.restore_sized(batch.into_iter(), |key, change| usage.add(key, change));
-        for (key, lease) in self.leases {
-            attach(LeaseId(lease), Bytes::copy_from_slice(key));
-        }
-        Ok(self.newest.map(|newest| newest.main))
+        loader.add(&mut batch);
+        Ok(loader)
     }
 
-    fn entry(&mut self, key: &'v [u8], value: &'v [u8]) -> Result<(&'v [u8], Revision, Stored, u32), MvccError> {
-        let at = RevisionKey::parse(key)
-            .filter(|at| is_valid_revision(at.revision) && self.newest.is_none_or(|newest| at.revision > newest))
-            .ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
-        let kv = Kv::parse(value).map_err(|_| MvccError::MalformedAt(at))?;
+    fn add(&mut self, batch: &mut Vec<IndexEntry<'_>>) {
+        self.index.restore_sized(batch.drain(..), |key, change| self.usage.add(key, change));
+    }
+
+    fn entry<'k>(
+        &mut self,
+        at: RevisionKey,
+        sized: Result<(Kv<'k>, u32), Malformed>,
+    ) -> Result<IndexEntry<'k>, MvccError> {
+        if !is_valid_revision(at.revision) || self.newest.is_some_and(|newest| at.revision <= newest) {
+            return Err(MvccError::NotARevision(at.with_bytes(<[u8]>::to_vec)));
+        }
+        let (kv, size) = sized.map_err(|_| MvccError::MalformedAt(at))?;
         if !at.tombstone && !is_valid_pair(&kv, at.revision.main) {
             return Err(MvccError::MalformedAt(at));
         }
         self.newest = Some(at.revision);
         if kv.lease != 0 && !at.tombstone {
-            self.leases.insert(kv.key, kv.lease);
+            self.leases.insert(kv.key.into(), kv.lease);
         } else if !self.leases.is_empty() {
             self.leases.remove(kv.key);
         }
@@ -143,7 +177,7 @@ impl<'v> RecordLoader<'v> {
                 leased: kv.lease != 0,
             }
         };
-        Ok((kv.key, at.revision, stored, kv.size()))
+        Ok((kv.key, at.revision, stored, size))
     }
 }
 

@@ -33,6 +33,7 @@ recovery_paths! {
     MetaTorn: "bolt", "one of the two meta pages is torn: the other one is used";
     FileShort: "bolt", "a database file that ends inside its last page is extended";
     FreePagesFound: "bolt", "the freelist is rebuilt by a full scan of the database";
+    ScanSkipped: "backend", "the key index and the freelist are restored from the checksum file";
     DatabaseReplaced: "backend", "a received database replaces the open one";
     CleanStop: "member", "the previous process shut down cleanly: the page cache is kept";
     FirstStartCutOff: "member", "the WAL has no entries: an interrupted bootstrap is completed";

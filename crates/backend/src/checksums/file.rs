@@ -1,42 +1,25 @@
 //! The checksum file: a journal with one frame per commit (`docs/internals/data-directory.md#checksums`).
 //!
-//! A frame is written before its commit, so the file matches the database after the process is killed. It is not
-//! synced: after a power loss it may be stale, and is then rebuilt. No failure here stops a commit.
+//! A frame is written before its commit, so the file matches the database after the process is killed. Unless the
+//! database is large, it is not synced: after a power loss it may be stale, and is then rebuilt. No failure here stops a
+//! commit.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, Bytes};
-use prost::Message;
-use world::{DiskFile, DynDisk, OpenMode};
+use bolt::{Announcement, Db, UsedPages};
+use world::{DynDisk, OpenMode};
 
+use super::Checksums;
+use super::frame::{Frame, Frames, Reader};
 use super::table::{Entry, Position, Table};
 
-/// The name of the format, and its version.
-const HEADER: &[u8] = b"quorate-checksums 1\n";
-/// A frame begins with its length and its CRC.
-const FRAME_HEAD_BYTES: usize = 12;
-const ENTRY_BYTES: usize = 20;
-const POSITION_BYTES: usize = 12;
-/// The file is rewritten when it exceeds twice its entries by this much.
+/// The file is rewritten when it exceeds twice its size after the last rewrite by this much.
 const SLACK_BYTES: u64 = 1 << 20;
 /// After a failed write, this many commits pass before the next attempt.
 const RETRY_COMMITS: u32 = 600;
-
-/// What one commit changes. The first frame adds all entries.
-#[derive(Clone, PartialEq, Message)]
-struct Frame {
-    #[prost(fixed64, tag = "1")]
-    fingerprint: u64,
-    #[prost(uint64, tag = "2")]
-    consistent_index: u64,
-    #[prost(fixed64, tag = "3")]
-    small: u64,
-    #[prost(bytes = "bytes", tag = "4")]
-    added: Bytes,
-    #[prost(bytes = "bytes", tag = "5")]
-    deleted: Bytes,
-}
+/// The size of the frames of a rewrite. A sync of much more would delay those of the WAL.
+const REWRITE_FRAME_BYTES: usize = 4 << 20;
 
 /// The checksums of one commit.
 #[derive(Clone, Debug, Default)]
@@ -67,71 +50,19 @@ impl std::fmt::Display for Unusable {
     }
 }
 
-struct OpenFile {
-    file: Box<dyn DiskFile>,
-    len: u64,
-    /// Each frame's CRC continues that of the one before, so that a leftover frame never fits.
-    crc: u32,
-}
-
-impl OpenFile {
-    fn append(&mut self, frame: &Frame) -> io::Result<()> {
-        let mut bytes = vec![0; FRAME_HEAD_BYTES];
-        frame.encode(&mut bytes).map_err(io::Error::other)?;
-        let (head, body) = bytes.split_at_mut(FRAME_HEAD_BYTES);
-        self.crc = crc32c::crc32c_append(self.crc, body);
-        head[..8].copy_from_slice(&(body.len() as u64).to_le_bytes());
-        head[8..].copy_from_slice(&self.crc.to_le_bytes());
-        self.file.write_at(&bytes, self.len)?;
-        self.len += bytes.len() as u64;
-        Ok(())
-    }
-}
-
 pub(crate) struct Journal {
     disk: DynDisk,
-    path: PathBuf,
+    pub options: Checksums,
     /// `None` while the file does not follow the database.
-    open: Option<OpenFile>,
+    open: Option<Frames>,
+    /// The file's length and the number of its entries after the last rewrite.
+    rewritten: (u64, usize),
     commits_until_retry: u32,
     next: Frame,
     /// The file had a frame after that of the database's commit.
     pub was_ahead: bool,
     /// The last failure that nobody has taken yet.
     pub failure: Option<io::Error>,
-}
-
-fn words(words: impl Iterator<Item = u32>) -> Bytes {
-    words.flat_map(u32::to_le_bytes).collect()
-}
-
-fn encode_entries<'e>(entries: impl Iterator<Item = &'e Entry>) -> Bytes {
-    words(entries.flat_map(|entry| entry.position.0.into_iter().chain([entry.record, entry.header])))
-}
-
-fn decode_position(bytes: &mut &[u8]) -> Position {
-    Position([(); 3].map(|()| bytes.get_u32_le()))
-}
-
-/// The valid frames, each with the file's length and CRC after it.
-fn decode_frames(mut bytes: Bytes) -> Result<Vec<(Frame, u64, u32)>, Unusable> {
-    let (len, mut crc, mut frames) = (bytes.len(), 0, Vec::new());
-    if !bytes.starts_with(HEADER) {
-        return Err(Unusable::Invalid);
-    }
-    bytes.advance(HEADER.len());
-    while let (Ok(size), Ok(stored)) = (bytes.try_get_u64_le(), bytes.try_get_u32_le()) {
-        if size == 0 || size > bytes.len() as u64 {
-            break;
-        }
-        let body = bytes.split_to(size as usize);
-        crc = crc32c::crc32c_append(crc, &body);
-        match Frame::decode(body) {
-            Ok(frame) if crc == stored => frames.push((frame, (len - bytes.len()) as u64, crc)),
-            _ => break,
-        }
-    }
-    Ok(frames)
 }
 
 /// Durably removes a checksum file, so that it cannot be mistaken for that of a later database.
@@ -146,12 +77,77 @@ pub fn remove(disk: &DynDisk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// A new file under a temporary name. Dropping it removes the file: on a full disk, the WAL and the database need the
+/// space.
+pub(super) struct Rewrite {
+    disk: DynDisk,
+    temporary: PathBuf,
+    has_outlines: bool,
+    is_synced: bool,
+    /// Opened for the first frame.
+    frames: Option<Frames>,
+    is_created: bool,
+    frame: Frame,
+    failure: Option<io::Error>,
+}
+
+impl Rewrite {
+    pub fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
+        if self.failure.is_none() {
+            self.frame.add(entry, append_outline);
+            if self.frame.added_bytes() >= REWRITE_FRAME_BYTES {
+                self.failure = self.flush().map(|frames| self.frames = Some(frames)).err();
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<Frames> {
+        self.is_created = true;
+        let create = || {
+            Frames::create(
+                self.disk.open(&self.temporary, OpenMode::CreateIfMissing(0o600))?,
+                self.has_outlines,
+            )
+        };
+        let mut frames = self.frames.take().map_or_else(create, Ok)?;
+        frames.append(&std::mem::take(&mut self.frame))?;
+        if self.is_synced {
+            frames.file.sync_data()?;
+        }
+        Ok(frames)
+    }
+
+    /// Ends the file with the last commit of `db`, and renames it to `path`.
+    fn finish(mut self, sums: &Sums, db: &Db, path: &Path) -> io::Result<Frames> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        self.frame.fingerprint = db.begin_read().fingerprint();
+        (self.frame.consistent_index, self.frame.small) = (sums.consistent_index, sums.small);
+        self.frame.set_pages(db.used_pages().runs(), Vec::new());
+        let frames = self.flush()?;
+        self.disk.rename(&self.temporary, path)?;
+        self.is_created = false;
+        if self.is_synced {
+            self.disk.sync_name(path)?;
+        }
+        Ok(frames)
+    }
+}
+
+impl Drop for Rewrite {
+    fn drop(&mut self) {
+        if self.is_created {
+            let _ = self.disk.remove_file(&self.temporary);
+        }
+    }
+}
+
 impl Journal {
-    pub fn new(disk: &DynDisk, path: &Path) -> Journal {
+    pub fn new(disk: &DynDisk, options: &Checksums) -> Journal {
         Journal {
             disk: disk.clone(),
-            path: path.to_owned(),
+            options: options.clone(),
             open: None,
+            rewritten: (0, 0),
             commits_until_retry: 0,
             next: Frame::default(),
             was_ahead: false,
@@ -159,108 +155,164 @@ impl Journal {
         }
     }
 
-    /// Reads the checksums of the commit with this fingerprint, and continues the file after it.
-    pub fn load(&mut self, fingerprint: u64, is_read_only: bool) -> Result<Sums, Unusable> {
+    /// Reads the checksums of the commit `base`, and continues the file after it. Version 2 also has its pages.
+    pub fn load(&mut self, base: &bolt::ReadTx, is_read_only: bool) -> Result<(Sums, Option<UsedPages>), Unusable> {
         let unusable = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Unusable::Missing,
             _ => Unusable::Invalid,
         };
         let mode = if is_read_only { OpenMode::Read } else { OpenMode::ReadWrite };
-        let file = self.disk.open(&self.path, mode).map_err(unusable)?;
+        let file = self.disk.open(&self.options.path, mode).map_err(unusable)?;
         let file_len = file.len().map_err(unusable)?;
-        let mut bytes = vec![0; file_len as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(unusable)?;
-        let mut frames = decode_frames(bytes.into())?;
-        // The last frame may announce a commit that did not complete.
-        self.was_ahead = frames.pop_if(|(frame, ..)| frame.fingerprint != fingerprint).is_some();
-        let last = frames.last().filter(|(frame, ..)| frame.fingerprint == fingerprint);
-        let (last, len, crc) = last.cloned().ok_or(Unusable::Stale)?;
-        if len < file_len && !is_read_only {
-            // The next commit may have the same fingerprint as the one that did not complete.
-            file.set_len(len).and_then(|()| file.sync_data()).map_err(unusable)?;
+        let mut reader = Reader::new(&*file, file_len).map_err(unusable)?;
+        let (mut added, mut deleted, mut used) = (Vec::new(), Vec::new(), UsedPages::none(base));
+        let (fingerprint, mut last, mut next) = (base.fingerprint(), None, reader.next().map_err(unusable)?);
+        while let Some((frame, end)) = next {
+            next = reader.next().map_err(unusable)?;
+            // The last frame may announce a commit that did not complete.
+            self.was_ahead = next.is_none() && frame.fingerprint != fingerprint;
+            if !self.was_ahead {
+                added.extend(frame.added().map(|(entry, _)| entry));
+                deleted.extend(frame.deleted());
+                frame.change_pages(&mut used);
+                if self.rewritten.0 == 0 && frame.fingerprint != 0 {
+                    self.rewritten = (end.len, added.len());
+                }
+                last = Some((frame, end));
+            }
         }
-        let (mut added, mut deleted) = (Vec::new(), Vec::new());
-        for (frame, ..) in frames {
-            added.extend(frame.added.chunks_exact(ENTRY_BYTES).map(|mut bytes| Entry {
-                position: decode_position(&mut bytes),
-                record: bytes.get_u32_le(),
-                header: bytes.get_u32_le(),
-                len: 0,
-            }));
-            deleted.extend(
-                frame
-                    .deleted
-                    .chunks_exact(POSITION_BYTES)
-                    .map(|mut bytes| decode_position(&mut bytes)),
-            );
+        let (last, end) = last.filter(|(frame, _)| frame.fingerprint == fingerprint).ok_or(Unusable::Stale)?;
+        if end.len < file_len && !is_read_only {
+            // The next commit may have the same fingerprint as the one that did not complete.
+            file.set_len(end.len).and_then(|()| file.sync_data()).map_err(unusable)?;
         }
         deleted.sort_unstable();
-        self.open = Some(OpenFile { file, len, crc });
+        let has_outlines = reader.has_outlines;
+        self.open = Some(Frames { file, end, has_outlines });
         let sums = Sums {
             table: Table::default().changed(&added, &deleted),
             small: last.small,
             consistent_index: last.consistent_index,
         };
-        self.prepare(&sums, &[], &[]);
-        Ok(sums)
+        self.prepare(&sums, [], &[]);
+        Ok((sums, has_outlines.then_some(used)))
     }
 
-    /// Replaces a file that could not be used.
-    pub fn rebuild(&mut self, sums: &Sums, fingerprint: u64) {
-        self.open = None;
-        let rebuilt = remove(&self.disk, &self.path).and_then(|()| self.rewrite(sums, fingerprint));
-        self.note(rebuilt);
+    /// Passes all entries of `table` with their outlines to `visit`, in order, until that returns false.
+    ///
+    /// # Errors
+    /// Not all were passed.
+    pub fn read_outlines(&self, table: &Table, mut visit: impl FnMut(&[(Entry, &[u8])]) -> bool) -> io::Result<()> {
+        let incomplete = || io::Error::other("the checksum file lacks revisions");
+        let open = self.open.as_ref().filter(|open| open.has_outlines).ok_or_else(incomplete)?;
+        let (mut reader, mut wanted) = (Reader::new(&*open.file, open.end.len)?, table.entries().peekable());
+        while let Some((frame, _)) = reader.next()? {
+            let found: Vec<_> = frame.added().filter(|(entry, _)| wanted.next_if_eq(&entry).is_some()).collect();
+            if !visit(&found) {
+                return Err(incomplete());
+            }
+        }
+        wanted.peek().map_or(Ok(()), |_| Err(incomplete()))
     }
 
-    /// Sets the content of the next frame.
-    pub fn prepare(&mut self, after: &Sums, added: &[Entry], deleted: &[Position]) {
-        self.next = Frame {
-            fingerprint: 0,
-            consistent_index: after.consistent_index,
-            small: after.small,
-            added: encode_entries(added.iter()),
-            deleted: words(deleted.iter().flat_map(|position| position.0)),
-        };
+    /// Makes the next startup scan the database.
+    pub fn require_scan(&mut self) {
+        let disowned = self.open.as_mut().map_or(Ok(()), Frames::disown_outlines);
+        if disowned.is_err() {
+            // A full or failing disk may still remove a file.
+            let _ = remove(&self.disk, &self.options.path);
+        }
+        self.note(disowned);
     }
 
-    /// Writes the next frame. Unless another is prepared, the one after it changes nothing, as in a defragmentation.
-    pub fn announce(&mut self, fingerprint: u64) {
-        self.next.fingerprint = fingerprint;
-        let appended = self.open.as_mut().map_or(Ok(()), |open| open.append(&self.next));
-        self.note(appended);
-        (self.next.added, self.next.deleted) = Default::default();
-    }
-
-    /// Call it after each commit. Rewrites a file that has grown too long, or whose last write failed.
-    pub fn committed(&mut self, sums: &Sums, fingerprint: u64) {
-        self.commits_until_retry = self.commits_until_retry.saturating_sub(1);
-        let limit = (2 * ENTRY_BYTES * sums.table.len()) as u64 + SLACK_BYTES;
-        if self.open.as_ref().map_or(self.commits_until_retry == 0, |open| open.len > limit) {
-            let rewritten = self.rewrite(sums, fingerprint);
-            self.note(rewritten);
+    pub(super) fn begin_rewrite(&self, db: &Db, has_outlines: bool) -> Rewrite {
+        Rewrite {
+            disk: self.disk.clone(),
+            temporary: self.options.path.with_extension("tmp"),
+            has_outlines,
+            is_synced: db.size() >= self.options.sync_from,
+            frames: None,
+            is_created: false,
+            frame: Frame::default(),
+            failure: None,
         }
     }
 
-    fn rewrite(&mut self, sums: &Sums, fingerprint: u64) -> io::Result<()> {
-        self.prepare(sums, &[], &[]);
-        let temporary = self.path.with_extension("tmp");
-        let frame = Frame {
-            fingerprint,
-            added: encode_entries(sums.table.entries()),
-            ..self.next.clone()
+    /// Replaces a file that could not be used.
+    pub(super) fn rebuild(&mut self, rewrite: Rewrite, sums: &Sums, db: &Db) {
+        match remove(&self.disk, &self.options.path) {
+            Ok(()) => self.replace(rewrite, sums, db),
+            failed => self.note(failed),
+        }
+    }
+
+    /// `rewrite` has all entries of `sums`, which are those of the last commit.
+    pub(super) fn replace(&mut self, rewrite: Rewrite, sums: &Sums, db: &Db) {
+        self.prepare(sums, [], &[]);
+        let finished = rewrite.finish(sums, db, &self.options.path).map(|frames| {
+            self.rewritten = (frames.end.len, sums.table.len());
+            self.open = Some(frames);
+        });
+        self.note(finished);
+    }
+
+    /// Sets the content of the next frame. `added` has each entry with its value.
+    pub fn prepare<'a>(
+        &mut self,
+        after: &Sums,
+        added: impl IntoIterator<Item = (&'a Entry, &'a [u8])>,
+        deleted: &[Position],
+    ) {
+        self.next = Frame::default();
+        (self.next.consistent_index, self.next.small) = (after.consistent_index, after.small);
+        for (entry, value) in added {
+            self.next.add(entry, |out| (self.options.outline)(value, out));
+        }
+        self.next.set_deleted(deleted);
+    }
+
+    /// Writes the next frame. Unless another is prepared, the one after it changes only pages, as in a defragmentation.
+    pub fn announce(&mut self, commit: Announcement) {
+        let mut frame = std::mem::take(&mut self.next);
+        (self.next.consistent_index, self.next.small) = (frame.consistent_index, frame.small);
+        frame.fingerprint = commit.fingerprint;
+        frame.set_pages(commit.allocated, commit.freed);
+        let Some(open) = &mut self.open else { return };
+        let is_synced = commit.size >= self.options.sync_from;
+        let appended = open
+            .append(&frame)
+            .and_then(|()| if is_synced { open.file.sync_data() } else { Ok(()) });
+        self.note(appended);
+    }
+
+    /// Call it after each commit. Rewrites a file that has grown too long, or whose last write failed.
+    pub fn committed(&mut self, sums: &Sums, db: &Db) {
+        self.commits_until_retry = self.commits_until_retry.saturating_sub(1);
+        let (len, entries) = self.rewritten;
+        let is_long = |open: &Frames| {
+            let has_shrunk = sums.table.len() < entries / 4;
+            open.end.len > SLACK_BYTES + if has_shrunk { 0 } else { 2 * len }
         };
-        let write = || {
-            let file = self.disk.open(&temporary, OpenMode::CreateIfMissing(0o600))?;
-            file.set_len(0)?;
-            file.write_at(HEADER, 0)?;
-            let (len, crc) = (HEADER.len() as u64, 0);
-            let mut open = OpenFile { file, len, crc };
-            open.append(&frame)?;
-            self.disk.rename(&temporary, &self.path).map(|()| open)
-        };
-        // On a full disk, the WAL and the database need the space.
-        self.open = Some(write().inspect_err(|_| drop(self.disk.remove_file(&temporary)))?);
-        Ok(())
+        if !self.open.as_ref().map_or(self.commits_until_retry == 0, is_long) {
+            return;
+        }
+        // Only the file has the outlines. If it has lost any, the checksums still come from memory.
+        let has_outlines = self.open.as_ref().is_some_and(|open| open.has_outlines);
+        let mut rewrite = self.begin_rewrite(db, has_outlines);
+        if has_outlines {
+            let copied = self.read_outlines(&sums.table, |entries| {
+                entries
+                    .iter()
+                    .for_each(|(entry, outline)| rewrite.add(entry, |out| out.extend(*outline)));
+                true
+            });
+            if copied.is_err() {
+                return self.note(copied);
+            }
+        } else {
+            sums.table.entries().for_each(|entry| rewrite.add(entry, |_| {}));
+        }
+        self.replace(rewrite, sums, db);
     }
 
     fn note(&mut self, result: io::Result<()>) {

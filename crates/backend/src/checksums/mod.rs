@@ -4,6 +4,7 @@
 //! difference is kept for [`crate::Backend::damage`].
 
 mod file;
+mod frame;
 mod startup;
 mod table;
 
@@ -15,7 +16,7 @@ use crate::{BackendError, Bucket, ReadView, RevisionKey};
 
 pub(crate) use file::{Journal, Sums};
 pub use file::{Unusable, remove as remove_checksums};
-pub(crate) use startup::Startup;
+pub(crate) use startup::{Started, Startup};
 pub(crate) use table::{Entries, Entry, Position};
 
 /// Turns checksums on. They take effect with [`crate::Backend::read_keys`].
@@ -28,7 +29,16 @@ pub struct Checksums {
     pub header: fn(&[u8]) -> u32,
     /// Describes a value whose header is intact, for the operator.
     pub name: fn(&[u8]) -> String,
+    /// Appends the *outline* of a value: what the caller needs of it to build its index. The file keeps it.
+    pub outline: fn(&[u8], &mut Vec<u8>),
+    /// From this size of the database, [`crate::Backend::read_outlines`] can replace the scan at startup.
+    pub outlines_from: u64,
+    /// From this size, the file is synced before each commit, so that it also survives a power loss.
+    pub sync_from: u64,
 }
+
+/// Receives revisions with their outlines, in order. Returns whether it could use them.
+pub type VisitOutlines<'v> = &'v mut dyn FnMut(&[(RevisionKey, &[u8])]) -> bool;
 
 /// A summary of a database's content, by which its receiver can verify a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -172,7 +182,7 @@ impl ReadView {
         let view = self.committed();
         let (keys, mut left, mut result) = (view.keys()?, bytes, Ok(None));
         from.with_bytes(|from| {
-            view.scan(Bucket::Key, from, &[], &mut |key, value| {
+            view.scan_keys(from, &[], true, &mut |key, value| {
                 let at = RevisionKey::parse(key).unwrap_or_default();
                 // A scan does not use the keys of branch pages, and a lookup does.
                 result = if left == 0 { Ok(Some(at)) } else { keys.get(at).map(|_| None) };

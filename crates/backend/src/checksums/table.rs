@@ -37,7 +37,7 @@ pub(crate) struct Entry {
     pub record: u32,
     /// See [`super::Checksums::header`].
     pub header: u32,
-    /// The length of the key and the value. The file does not have it: startup takes it from the database.
+    /// The length of the key and the value. Version 1 of the file lacks it: startup takes it from the database.
     pub len: u32,
 }
 

@@ -8,19 +8,26 @@ use backend::{Backend, BackendError, Batch, Bucket, Checksums, Committer, Option
 use world::Disk;
 use world::sim::{EIO, Fate, Fault, SimDisk};
 
-const DB: &str = "/db";
-const SUMS: &str = "/checksums";
+pub const DB: &str = "/db";
+pub const SUMS: &str = "/checksums";
 const REVISIONS: i64 = 40;
+
+pub fn checksums() -> Checksums {
+    Checksums {
+        path: SUMS.into(),
+        header: |value| value.first().copied().map_or(0, u32::from),
+        name: |value| format!("{} bytes", value.len()),
+        outline: |value, out| out.extend(value.iter().take(12)),
+        outlines_from: u64::MAX,
+        sync_from: u64::MAX,
+    }
+}
 
 fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
     let options = Options {
         initial_map: 1 << 20,
         page_size: Some(1024),
-        checksums: has_checksums.then(|| Checksums {
-            path: SUMS.into(),
-            header: |value| value.first().copied().map_or(0, u32::from),
-            name: |value| format!("{} bytes", value.len()),
-        }),
+        checksums: has_checksums.then(checksums),
         ..Options::default()
     };
     let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options)?;
@@ -32,7 +39,7 @@ fn open(disk: &SimDisk) -> (Backend, Committer) {
     open_with(disk, true).expect("opens")
 }
 
-fn at(revision: i64) -> RevisionKey {
+pub fn at(revision: i64) -> RevisionKey {
     RevisionKey::put(Revision::new(revision, 0))
 }
 
@@ -54,7 +61,7 @@ fn filled() -> SimDisk {
     copy(&disk)
 }
 
-fn copy(disk: &SimDisk) -> SimDisk {
+pub fn copy(disk: &SimDisk) -> SimDisk {
     disk.crash_with(&mut |_| Fate::Kept)
 }
 

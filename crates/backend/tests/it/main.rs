@@ -4,3 +4,4 @@ mod checksums;
 mod failed_sync;
 mod fixtures;
 mod model;
+mod outlines;

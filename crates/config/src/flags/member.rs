@@ -49,9 +49,10 @@ pub(super) const MEMBER: &[Flag] = &[
         "Feature gates, as NAME=true or NAME=false, comma-separated. FastLeaseKeepAlive, StopGRPCServiceOnDefrag and \
          TxnModeWriteWithSharedBuffer have no effect. Unless set to false, CompactHashCheck runs once every member is \
          3.6 or newer; it raises the CORRUPT alarm only if set to true. \
-         Four gates are not in etcd: EarlyCommit lets a follower of three commit a write a round trip sooner, \
-         FastFailover elects a new leader sooner and retries lost writes, SelfRepair replaces a damaged database with \
-         another member's, and StepAside moves clients and leadership away from an unfit member.",
+         Five gates are not in etcd: EarlyCommit lets a follower of three commit a write a round trip sooner, \
+         FastFailover elects a new leader sooner and retries lost writes, FastStartup verifies a large database after \
+         startup instead of before, SelfRepair replaces a damaged database with another member's, and \
+         StepAside moves clients and leadership away from an unfit member.",
     ),
     flag(
         "grpc-keepalive-interval",

@@ -128,7 +128,7 @@ fn feature_gates_match_the_contract() {
     let rows = table("feature-gates.tsv");
     let gates: Vec<_> = GATES
         .iter()
-        .filter(|gate| !["EarlyCommit", "FastFailover", "SelfRepair", "StepAside"].contains(&gate.name))
+        .filter(|gate| !["EarlyCommit", "FastFailover", "FastStartup", "SelfRepair", "StepAside"].contains(&gate.name))
         .collect();
     assert_eq!(rows.len(), gates.len());
     for (row, gate) in rows.iter().zip(gates) {

@@ -50,6 +50,8 @@ pub struct Config {
     pub snapshot_count: u64,
     /// For tests: [`crate::limits::SNAPSHOT_BYTES`].
     pub snapshot_bytes: u64,
+    /// [`crate::limits::LARGE_DATABASE_BYTES`], or `u64::MAX` without the feature gate `FastStartup`.
+    pub large_database_bytes: u64,
     pub max_snapshots: usize,
     pub max_wals: usize,
     pub quota_backend_bytes: i64,
@@ -107,6 +109,7 @@ impl Config {
             raft_log: RaftLog::default(),
             snapshot_count: crate::limits::SNAPSHOT_COUNT,
             snapshot_bytes: crate::limits::SNAPSHOT_BYTES,
+            large_database_bytes: crate::limits::LARGE_DATABASE_BYTES,
             max_snapshots: crate::limits::MAX_SNAPSHOTS,
             max_wals: crate::limits::MAX_WALS,
             quota_backend_bytes: 0,

@@ -15,6 +15,7 @@ use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
 use crate::database::{self, DatabaseFile};
 use crate::lessor::LeaseWriter;
+use crate::limits::SYNCED_CHECKSUMS_FACTOR;
 use crate::repair::Evidence;
 
 /// Address space that etcd reserves for the map when no quota is set, in bytes.
@@ -38,13 +39,21 @@ pub(super) struct Database {
 pub(super) fn open(
     disk: &DynDisk,
     config: &Config,
-    (had_wal, is_settled): (bool, bool),
+    (had_wal, is_settled, is_quarantined): (bool, bool, bool),
     notes: &mut Vec<Note>,
 ) -> Result<(Database, wal_scan::WalScan), OpenError> {
     let mut file = file(disk, config);
     file.options.settled = is_settled;
     // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
     file.options.reads_keys = !config.force_new_cluster;
+    if let Some(checksums) = file
+        .options
+        .checksums
+        .as_mut()
+        .filter(|_| is_quarantined || config.force_new_cluster)
+    {
+        checksums.outlines_from = u64::MAX;
+    }
     let path = file.path();
     // Lock the database first, so that the WAL is not read while another process is running.
     let held = if is_nonempty(disk, &path)? { Some(open_file(&file)?) } else { None };
@@ -156,6 +165,9 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
                 path: config.member_dir().join("checksums"),
                 header: mvcc::kv::header_checksum,
                 name: mvcc::kv::describe,
+                outline: mvcc::kv::outline,
+                outlines_from: config.large_database_bytes,
+                sync_from: config.large_database_bytes.saturating_mul(SYNCED_CHECKSUMS_FACTOR),
             }),
             ..Options::default()
         },

@@ -227,7 +227,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let is_settled = had_wal && clean_stop.is_proven();
-    let (mut database, scan) = database::open(disk, config, (had_wal, is_settled), &mut notes)?;
+    let (mut database, scan) = database::open(disk, config, (had_wal, is_settled, quarantine.is_some()), &mut notes)?;
     clean_stop.withdraw()?;
     if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
         // New checksums will include the damage, so this must be durable before they are.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api::pb::etcdserverpb::PutRequest;
 use api::{RaftIndex, Term};
-use backend::{Backend, Checksums, Options};
+use backend::{Backend, Options};
 use mvcc::{HashKv, NoLeases, Step, Store, StoreOptions};
 use world::sim::SimDisk;
 
@@ -12,11 +12,7 @@ use world::sim::SimDisk;
 fn compact(is_checked: bool) -> (HashKv, u64) {
     let (disk, path) = (SimDisk::with_page_size(4096), Path::new("/db"));
     let options = Options {
-        checksums: is_checked.then(|| Checksums {
-            path: "/checksums".into(),
-            header: mvcc::kv::header_checksum,
-            name: mvcc::kv::describe,
-        }),
+        checksums: is_checked.then(crate::common::checksums),
         ..crate::common::options()
     };
     let (backend, mut committer) = Backend::open(&disk.dyn_disk(), path, options).unwrap();

@@ -8,6 +8,7 @@ mod cursors;
 mod fixtures;
 mod history;
 mod model;
+mod outlines;
 mod readers;
 mod units;
 mod usage;

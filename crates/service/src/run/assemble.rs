@@ -118,6 +118,12 @@ fn report_damage(node: &Node, files: &Files, quarantine: Option<Quarantine>) -> 
             &[field("checksum-file", reason.to_string())],
         );
     }
+    if node.backend().is_unscanned() {
+        log::info(
+            "restored the key index from the checksum file; verifying the database in the background",
+            &[],
+        );
+    }
     for evidence in Evidence::ALL {
         node.metrics().quarantined.with(&[evidence.name()]);
     }

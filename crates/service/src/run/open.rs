@@ -269,6 +269,10 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         raft_log: bootstrap::RaftLog(Arc::new(log::RaftLines)),
         snapshot_count: config.entries_per_snapshot(),
         snapshot_bytes: host::memory_budget(member::limits::SNAPSHOT_BYTES),
+        large_database_bytes: match config.feature_gates.is_on("FastStartup") {
+            true => member::limits::LARGE_DATABASE_BYTES,
+            false => u64::MAX,
+        },
         max_snapshots: config.max_snapshots as usize,
         max_wals: config.max_wals as usize,
         quota_backend_bytes: config.quota_backend_bytes,

@@ -111,7 +111,7 @@ impl RunningMember {
         tokio::spawn(background::repair::monitor(node.clone(), config.clone(), files, restarts));
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
-            _scrubbing: scrub_interval.map(|interval| threads::scrub::start(node.clone(), &settings, interval)),
+            _scrubbing: threads::scrub::start(node.clone(), &settings, scrub_interval),
             gate,
             unconfirmed,
             prepared,

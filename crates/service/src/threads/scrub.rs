@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use member::maintenance::scrub::{Progress, Scrub};
+use telemetry::log::{self, field};
 
 use super::Settings;
 use crate::node::Node;
@@ -15,30 +16,36 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// On a slow or busy host, it pauses this many times as long as a step took.
 const PAUSE_FACTOR: u32 = 9;
 
-/// `interval` is the pause before each pass. The thread exits when the sender is dropped.
-pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Duration) -> Sender<()> {
+/// `interval` is the pause before each pass. If startup did not scan the database, one pass begins at once, even without
+/// an interval, and takes half of the time: it also fills the page cache. The thread exits when the sender is dropped.
+pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Duration>) -> Option<Sender<()>> {
+    let mut first_pass = node.backend().is_unscanned().then(Instant::now);
+    let mut pause = first_pass.map(|_| Duration::ZERO).or(interval)?;
     let (running, stopped) = bounded(0);
     let mut scrub = Scrub::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("scrub", move || {
-        let mut pause = interval;
         while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             let started = Instant::now();
-            pause = match scrub.step(node.state()) {
-                Progress::More => MIN_PAUSE.max(PAUSE_FACTOR * started.elapsed()),
+            match scrub.step(node.state()) {
+                Progress::More => {
+                    let step = started.elapsed();
+                    pause = first_pass.map_or(MIN_PAUSE.max(PAUSE_FACTOR * step), |_| step);
+                    continue;
+                }
                 Progress::Clean => {
                     node.metrics().scrubs_total.inc();
-                    interval
+                    if let Some(began) = first_pass {
+                        log::info("verified the database after startup", &[field("took", began.elapsed())]);
+                    }
                 }
                 Progress::Unreadable(reason) => {
-                    telemetry::log::warn("failed to verify the stored data", &[telemetry::log::error_field(&reason)]);
-                    interval
+                    log::warn("failed to verify the stored data", &[log::error_field(&reason)])
                 }
-                Progress::Damaged(found) => {
-                    node.quarantine(found);
-                    interval
-                }
-            };
+                Progress::Damaged(found) => node.quarantine(found),
+            }
+            let Some(interval) = interval else { return };
+            (pause, first_pass) = (interval, None);
         }
     });
-    running
+    Some(running)
 }

@@ -276,6 +276,11 @@ fn config(number: usize, options: &Options) -> Config {
     config.snapshot_count = options.snapshot_count;
     // Low enough that runs with large entries reach this threshold before the entry count.
     config.snapshot_bytes = options.snapshot_count * 200;
+    // Damage must be found at startup, because reads of corrupt data in a running member are not simulated.
+    if !options.has_damage {
+        // Always large and synced; large once it has grown, but rarely synced; or never large.
+        config.large_database_bytes = [0, 32 << 10, u64::MAX][(options.seed % 3) as usize];
+    }
     config.compaction_batch_limit = options.compaction_batch;
     config.quota_backend_bytes = options.quota as i64;
     config.lease_checkpoint = options.policies.lease_checkpoints;

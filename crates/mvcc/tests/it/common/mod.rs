@@ -60,6 +60,17 @@ pub fn options() -> Options {
     }
 }
 
+pub fn checksums() -> backend::Checksums {
+    backend::Checksums {
+        path: "/checksums".into(),
+        header: mvcc::kv::header_checksum,
+        name: mvcc::kv::describe,
+        outline: mvcc::kv::outline,
+        outlines_from: u64::MAX,
+        sync_from: u64::MAX,
+    }
+}
+
 impl Member {
     pub fn new() -> Member {
         let disk = SimDisk::with_page_size(4096);

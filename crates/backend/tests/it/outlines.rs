@@ -1,0 +1,226 @@
+//! A startup from the checksum file yields what a scan would, and falls back to one when in doubt.
+
+use std::path::Path;
+
+use api::{RaftIndex, Term};
+use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey};
+use prost::Message;
+use world::sim::{EIO, Fault, SimDisk};
+
+use crate::checksums::{DB, SUMS, at, checksums, copy};
+
+const PAGE: usize = 1024;
+
+struct Opened {
+    backend: Backend,
+    committer: Committer,
+    outlines: Vec<(RevisionKey, Vec<u8>)>,
+}
+
+fn open_from(disk: &SimDisk, outlines_from: u64) -> Result<Opened, BackendError> {
+    let options = Options {
+        initial_map: 1 << 20,
+        page_size: Some(PAGE),
+        reads_keys: true,
+        checksums: Some(Checksums {
+            outlines_from,
+            sync_from: 0,
+            ..checksums()
+        }),
+        ..Options::default()
+    };
+    let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options)?;
+    let mut outlines = Vec::new();
+    if !backend.read_outlines(&mut |found| {
+        outlines.extend(found.iter().map(|(at, outline)| (*at, outline.to_vec())));
+        true
+    }) {
+        outlines.clear();
+        backend.read_keys(&backend.view(), &mut |key, value| {
+            outlines.push((RevisionKey::parse(key).expect("a revision"), value[..12].to_vec()));
+        })?;
+    }
+    Ok(Opened {
+        backend,
+        committer,
+        outlines,
+    })
+}
+
+fn open(disk: &SimDisk) -> Opened {
+    open_from(disk, 0).expect("opens")
+}
+
+impl Opened {
+    /// Writes 20 revisions of up to three pages, and compacts half of those from two rounds earlier.
+    fn write(&mut self, round: i64) -> Result<(), BackendError> {
+        let mut batch = Batch::new();
+        for revision in round * 20..round * 20 + 20 {
+            let padding = " ".repeat((revision * 7919 % 3000) as usize);
+            batch.put_revision(at(revision), format!("value{revision:07}{padding}").into());
+        }
+        batch.delete_revisions(
+            (round * 20 - 40..round * 20 - 20)
+                .step_by(2)
+                .filter(|old| *old >= 20)
+                .map(at)
+                .collect(),
+        );
+        batch.set_consistent_index(RaftIndex(round as u64), Term(1));
+        self.backend.append(batch);
+        self.committer.commit().map(drop)
+    }
+
+    fn state(&self) -> impl PartialEq + std::fmt::Debug {
+        let (backend, view) = (&self.backend, self.backend.view());
+        let sums = view.record_sums(at(0).revision, at(i64::MAX).revision, usize::MAX).expect("intact");
+        (
+            backend.size_in_use(),
+            backend.live_size(),
+            view.verify().expect("intact"),
+            sums,
+            self.outlines.clone(),
+        )
+    }
+}
+
+fn filled() -> SimDisk {
+    let disk = SimDisk::new();
+    let mut opened = open(&disk);
+    (1..=10).for_each(|round| opened.write(round).expect("a healthy disk"));
+    copy(&disk)
+}
+
+/// Opens the database both ways, and returns whether the outlines were used.
+fn equals_a_scan(disk: &SimDisk) -> bool {
+    // In this order, because opening drops what a failed sync has left in the page cache.
+    let opened = open(disk);
+    let scanned = open_from(&copy(disk), u64::MAX).expect("opens");
+    assert!(!scanned.backend.is_unscanned());
+    assert!(opened.state() == scanned.state());
+    opened.backend.is_unscanned()
+}
+
+#[test]
+fn outlines_survive_a_kill_and_a_power_cut_in_any_call() {
+    let intact = filled();
+    for (call, fault) in
+        (1..150).flat_map(|call| [Fault::Kill, Fault::PowerCut, Fault::Errno(EIO)].map(|it| (call, it)))
+    {
+        let disk = copy(&intact);
+        let mut opened = open(&disk);
+        disk.fault_at(disk.calls() + call, fault);
+        let _ =
+            (11..15).try_for_each(|round| opened.write(round).and_then(|()| opened.committer.reclaim(16).map(drop)));
+        let disk = if fault == Fault::PowerCut { disk.crash(call) } else { disk.kill() };
+        disk.clear_faults();
+        assert!(equals_a_scan(&disk) || fault == Fault::Errno(EIO), "{fault:?} in call {call}");
+        open(&disk).write(20).unwrap();
+        assert!(equals_a_scan(&disk), "after {fault:?} in call {call}");
+    }
+}
+
+#[test]
+fn outlines_survive_rewrites_of_the_file() {
+    let disk = SimDisk::new();
+    let mut opened = open(&disk);
+    let mut lengths = Vec::new();
+    for round in 0..8 {
+        let keys: Vec<RevisionKey> = (1..=40_000).map(|n| at(round * 40_000 + n)).collect();
+        let mut batch = Batch::new();
+        keys.iter()
+            .for_each(|key| batch.put_revision(*key, format!("{:012}", key.revision.main).into()));
+        // Half stay, which takes several frames.
+        batch.delete_revisions(keys.into_iter().step_by(2).collect());
+        opened.backend.append(batch);
+        opened.committer.commit().unwrap();
+        lengths.push(disk.read_file(Path::new(SUMS)).unwrap().len());
+    }
+    assert!(!lengths.is_sorted(), "{lengths:?}");
+    assert!(equals_a_scan(&copy(&disk)));
+}
+
+/// Zeroes the page in which the value of this revision begins.
+fn zero_leaf(disk: &SimDisk, revision: i64) {
+    let (mut bytes, text) = (disk.read_file(Path::new(DB)).expect("exists"), format!("value{revision:07}"));
+    let header = |page: &[u8], id: usize| page[..8] == (id as u64).to_le_bytes();
+    let places = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())));
+    for place in places {
+        let id = (0..=place / PAGE).rfind(|id| header(&bytes[id * PAGE..], *id)).expect("a leaf");
+        bytes[id * PAGE..][..PAGE].fill(0);
+    }
+    disk.install_file(Path::new(DB), &bytes).expect("a healthy disk");
+}
+
+#[test]
+fn a_commit_that_meets_a_corrupt_leaf_makes_the_next_startup_scan() {
+    let disk = filled();
+    zero_leaf(&disk, 101);
+    let mut opened = open(&disk);
+    assert!(
+        opened.backend.is_unscanned() && opened.backend.damage().is_none(),
+        "a leaf was read"
+    );
+    let mut batch = Batch::new();
+    batch.delete_revisions(vec![at(101)]);
+    opened.backend.append(batch);
+    assert!(opened.committer.commit().is_err());
+    assert!(matches!(open_from(&disk.kill(), 0), Err(BackendError::Open(_))));
+}
+
+/// The fields of version 1.
+#[derive(Message)]
+struct Frame {
+    #[prost(fixed64, tag = "1")]
+    fingerprint: u64,
+    #[prost(uint64, tag = "2")]
+    consistent_index: u64,
+    #[prost(fixed64, tag = "3")]
+    small: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    added: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    deleted: Vec<u8>,
+}
+
+/// Replaces the header and the body of each frame.
+fn edit_file(disk: &SimDisk, header: &str, mut edit: impl FnMut(&[u8]) -> Vec<u8>) {
+    let old = disk.read_file(Path::new(SUMS)).expect("exists");
+    let (mut rest, mut new, mut crc) = (&old[header.len()..], header.as_bytes().to_vec(), 0);
+    while let Some(head) = rest.split_off(..12) {
+        let len = u64::from_le_bytes(head[..8].try_into().expect("8 bytes"));
+        let body = edit(rest.split_off(..len as usize).expect("a whole frame"));
+        crc = crc32c::crc32c_append(crc, &body);
+        new.extend([&(body.len() as u64).to_le_bytes()[..], &crc.to_le_bytes(), &body].concat());
+    }
+    disk.install_file(Path::new(SUMS), &new).expect("a healthy disk");
+}
+
+#[test]
+fn a_file_without_outlines_verifies_a_scan_and_is_migrated() {
+    for header in ["quorate-checksums 1\n", "quorate-checksums 2\n"] {
+        let disk = filled();
+        edit_file(&disk, header, |body| Frame::decode(body).unwrap().encode_to_vec());
+        let Opened { backend, .. } = open(&copy(&disk));
+        assert_eq!((backend.is_unscanned(), backend.rebuilt_checksums()), (false, None));
+        assert!(!equals_a_scan(&disk) && equals_a_scan(&disk));
+    }
+}
+
+#[test]
+fn pages_that_contradict_the_tree_are_not_used() {
+    // Field 8 allocates a run, and field 9 frees one. Here that is 127 pages from page 40.
+    for tag in [8, 9] {
+        let disk = filled();
+        let mut frames = 0;
+        edit_file(&disk, "quorate-checksums 2\n", |body| {
+            frames += 1;
+            [body, &[tag << 3 | 2, 2, 40, 127][..if frames == 11 { 4 } else { 0 }]].concat()
+        });
+        let Opened { backend, .. } = open(&copy(&disk));
+        // Pages that are wrongly taken for used can pass. They are only wasted.
+        assert!(tag == 8 || !backend.is_unscanned());
+        drop(open_from(&disk, u64::MAX).unwrap());
+        assert!(!equals_a_scan(&disk) && equals_a_scan(&disk));
+    }
+}
