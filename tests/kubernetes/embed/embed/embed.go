@@ -23,6 +23,7 @@ type Config struct {
 	ListenPeerUrls, AdvertisePeerUrls     []url.URL
 	ClientTLSInfo                         transport.TLSInfo
 	WatchProgressNotifyInterval           time.Duration
+	QuotaBackendBytes                     int64
 	UnsafeNoFsync                         bool
 	ZapLoggerBuilder                      func(*Config) error
 }
@@ -50,6 +51,7 @@ func StartEtcd(c *Config) (*Etcd, error) {
 		"--listen-peer-urls=" + join(c.ListenPeerUrls), "--initial-advertise-peer-urls=" + join(c.AdvertisePeerUrls),
 		"--cert-file=" + c.ClientTLSInfo.CertFile, "--key-file=" + c.ClientTLSInfo.KeyFile, "--trusted-ca-file=" + c.ClientTLSInfo.TrustedCAFile,
 		fmt.Sprintf("--unsafe-no-fsync=%t", c.UnsafeNoFsync), "--watch-progress-notify-interval=" + c.WatchProgressNotifyInterval.String(),
+		fmt.Sprintf("--quota-backend-bytes=%d", c.QuotaBackendBytes),
 	}
 	e := &Etcd{config: c, command: exec.Command(os.Getenv("MEMBER_BINARY"), args...), failed: make(chan error, 1)}
 	e.Server = e
