@@ -5,8 +5,8 @@ use std::fmt;
 use crate::freelist::read_stored;
 use crate::meta::{META_BYTES, NO_FREELIST};
 use crate::page::{Header, META};
-use crate::version::Version;
-use crate::walk::{PageSet, Walk, WalkControl};
+use crate::version::{Root, Version};
+use crate::walk::{PageSet, Visit, Walk, WalkControl};
 use crate::{PageError, PageFault};
 
 /// The result of a consistency check.
@@ -134,8 +134,12 @@ impl fmt::Display for Stack {
     }
 }
 
-/// Checks the meta pages, the stored freelist and every reachable page, and that no page has leaked.
-pub(crate) fn check(version: &Version) -> CheckReport {
+/// Checks the meta pages, the stored freelist and every reachable page, and that no page has leaked. `visited` is the name
+/// and the root of a top-level bucket, and receives its entries.
+pub(crate) fn check<'v>(
+    version: &'v Version,
+    visited: Option<(&'static [u8], Root<'v>, Visit<'_, 'v>)>,
+) -> CheckReport {
     let mut report = CheckReport::default();
     check_metas(version, &mut report.faults);
     let mark = version.meta.mark;
@@ -151,7 +155,11 @@ pub(crate) fn check(version: &Version) -> CheckReport {
     if version.meta.freelist != NO_FREELIST {
         walk.mark_freelist(version.meta.freelist);
     }
+    walk.skip_bucket(visited.as_ref().map(|(name, ..)| *name));
     walk.tree();
+    if let Some((_, root, visit)) = visited {
+        walk.visit_bucket(root, visit);
+    }
     let (reached, pages, finished) = walk.finish();
     report.pages = pages;
     match freed {

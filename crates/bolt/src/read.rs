@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::page::{Leaf, MAX_DEPTH, NodeRef};
 use crate::version::{Root, Version};
+use crate::walk::Visit;
 use crate::{BucketStats, CheckReport, Cursor, PageError};
 
 /// A read transaction: an immutable view of one commit. It is cheap to clone, and usable from any thread.
@@ -75,7 +76,16 @@ impl ReadTx {
 
     /// Walks all pages and reports every fault.
     pub fn check(&self) -> CheckReport {
-        crate::check::check(&self.version)
+        crate::check::check(&self.version, None)
+    }
+
+    /// As [`ReadTx::check`], and passes the entries of a top-level bucket to `visit` in key order, so that the file is
+    /// read once. They are corrupt or incomplete if there is a fault.
+    pub fn check_and_visit<'t>(&'t self, name: &'static [u8], visit: Visit<'_, 't>) -> Result<CheckReport, PageError> {
+        Ok(crate::check::check(
+            &self.version,
+            self.bucket(name)?.map(|bucket| (name, bucket.root, visit)),
+        ))
     }
 }
 

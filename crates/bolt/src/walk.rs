@@ -92,7 +92,7 @@ pub(crate) enum WalkControl {
 /// A traversal that never enters a page twice, so it terminates on any file.
 pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
     version: &'v Version,
-    freed: Option<&'v PageSet>,
+    freed: Option<&'w PageSet>,
     report: F,
     reached: PageSet,
     counts: PageCounts,
@@ -112,7 +112,7 @@ pub(crate) struct Walk<'v, 'w, F: FnMut(Fault) -> WalkControl> {
 pub type Visit<'w, 'v> = &'w mut dyn FnMut(&'v [u8], &'v [u8]);
 
 impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
-    pub fn new(version: &'v Version, freed: Option<&'v PageSet>, report: F) -> Self {
+    pub fn new(version: &'v Version, freed: Option<&'w PageSet>, report: F) -> Self {
         let mut reached = PageSet::new(version.meta.mark.max(2));
         reached.insert(0);
         reached.insert(1);
@@ -157,7 +157,12 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
 
     /// Continues an earlier walk with the bucket that it skipped.
     pub fn resume(&mut self, reached: PageSet, root: Root<'v>, visit: Visit<'w, 'v>) {
-        (self.reached, self.visit) = (reached, Some(visit));
+        self.reached = reached;
+        self.visit_bucket(root, visit);
+    }
+
+    pub fn visit_bucket(&mut self, root: Root<'v>, visit: Visit<'w, 'v>) {
+        self.visit = Some(visit);
         self.buckets_from(root);
     }
 

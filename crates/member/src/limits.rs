@@ -33,9 +33,11 @@ pub const READ_PIPELINE_MIN_ROUND_TRIP: Duration = Duration::from_millis(1);
 pub const READS_PER_ROUND_TRIP: u32 = 16;
 /// The minimum time between two read index requests that overlap.
 pub const READ_PIPELINE_MIN_GAP: Duration = Duration::from_micros(250);
-/// After a member has received a snapshot, the Raft log is kept for this long, for it to catch up.
+/// After a member has received a snapshot, the Raft log is kept until it has caught up or fallen silent, and for this
+/// long after that.
 pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
-/// The maximum number of consecutive purges that are skipped to keep the Raft log for a snapshot's receiver.
+/// So many consecutive purges are skipped to keep the Raft log for a snapshot's receiver. More are skipped only while
+/// the Raft log has grown by less than the snapshot's size.
 pub const MAX_SKIPPED_PURGES: u32 = 20;
 /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
 pub const CATCH_UP_ENTRIES: u64 = 5_000;

@@ -16,13 +16,12 @@ use crate::codec::{
     CodecError, Frame, MessageDecoder, SNAPSHOT_MESSAGE_LIMIT, STREAM_LIMIT, decode_message, message_len,
 };
 use crate::hooks::{Level, Value};
-use crate::notes;
 use crate::probe::{self, PADDING_BYTES};
 use crate::shared::{DeliveryError, INCARNATION_HEADER};
 use crate::snapshot::ImageReader;
 use crate::transport::Transport;
-use crate::version;
 use crate::writer::StreamKind;
+use crate::{notes, parts, version};
 
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 
@@ -34,6 +33,7 @@ impl Transport {
             "/raft/snapshot" => self.handle_snapshot(request, remote).await,
             "/raft/probing" if request.method() == Method::POST => self.handle_path_check(request.into_body()).await,
             "/raft/probing" => text_response(StatusCode::OK, probe::response_body(SystemTime::now())),
+            path if path.starts_with(parts::PATH) => self.handle_parts(request).await,
             path if path.starts_with("/raft/stream/") => self.handle_stream(&request),
             _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
         }
@@ -121,8 +121,18 @@ impl Transport {
         self.with_cluster_id(response)
     }
 
+    async fn handle_parts(&self, request: Request<RequestBody>) -> Response<Body> {
+        if request.method() != Method::POST {
+            return method_not_allowed("POST");
+        }
+        if let Err(reason) = self.check_compatibility(request.headers()) {
+            return self.with_cluster_id(error_response(StatusCode::PRECONDITION_FAILED, reason));
+        }
+        self.add_remote_from(request.headers());
+        self.with_cluster_id(self.process_parts_post(request).await)
+    }
+
     async fn process_snapshot_post(&self, request: Request<RequestBody>, remote: &str) -> Response<Body> {
-        let started = Instant::now();
         self.add_remote_from(request.headers());
         let metrics = &self.shared.metrics;
         let (message, image) = match read_snapshot_message(request.into_body()).await {
@@ -148,21 +158,25 @@ impl Transport {
         // Reject the sender before its image can fill the disk.
         if let Err(undelivered) = self.shared.check_message(&message) {
             metrics.snapshot_receive_failure(&from.to_string());
-            return delivery_failed(&undelivered);
+            return error_response(StatusCode::INTERNAL_SERVER_ERROR, &delivery_failed(&undelivered));
         }
-        metrics.snapshot_receive_started(from);
-        let received = self.receive_snapshot(message, image).await;
-        metrics.snapshot_receive_ended(from, received.is_ok().then(|| started.elapsed()));
-        match received {
+        self.transfers.abandon(message.term());
+        match self.receive_snapshot(message, image).await {
             Ok(()) => empty_response(StatusCode::NO_CONTENT),
-            Err(response) => {
-                metrics.snapshot_receive_failure(&from.to_string());
-                *response
-            }
+            Err(reason) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &reason),
         }
     }
 
-    async fn receive_snapshot(&self, message: Message, image: ImageReader) -> Result<(), Box<Response<Body>>> {
+    /// Stores the image, and then delivers the message. The error is the text for the sender.
+    pub(crate) async fn receive_snapshot(&self, message: Message, image: ImageReader) -> Result<(), String> {
+        let (metrics, from, started) = (&self.shared.metrics, MemberId(message.from()), Instant::now());
+        metrics.snapshot_receive_started(from);
+        let received = self.save_and_deliver(message, image).await;
+        metrics.snapshot_receive_ended(from, received.is_ok().then(|| started.elapsed()));
+        received.inspect_err(|_| metrics.snapshot_receive_failure(&from.to_string()))
+    }
+
+    async fn save_and_deliver(&self, message: Message, image: ImageReader) -> Result<(), String> {
         let from = MemberId(message.from());
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let fields = [
@@ -170,18 +184,21 @@ impl Transport {
             ("incoming-snapshot-index", metadata.map_or(0, |metadata| metadata.index()).into()),
         ];
         self.shared.log(Level::Info, "receiving database snapshot", &fields);
+        let is_whole = image.size_if_in_parts().is_none();
         let saved = self.shared.host.receive_snapshot(&message, image).await;
         let size = saved.map_err(|error| {
             self.warn("failed to save incoming database snapshot", &error);
-            error_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})"))
+            format!("failed to save KV snapshot ({error})")
         })?;
-        self.shared.metrics.received_bytes(from, size);
+        if is_whole {
+            self.shared.metrics.received_bytes(from, size);
+        }
         let [sender, index] = fields;
         let fields = [sender, index, ("incoming-snapshot-size-bytes", size.into())];
         self.shared.log(Level::Info, "received and saved database snapshot", &fields);
         self.shared.deliver(message).map_err(|undelivered| {
             self.warn("failed to process Raft message", &undelivered);
-            Box::new(delivery_failed(&undelivered))
+            delivery_failed(&undelivered)
         })
     }
 
@@ -325,7 +342,7 @@ fn parse_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().filter(|_| digits).map(MemberId)
 }
 
-fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(body));
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -334,7 +351,7 @@ fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
 }
 
 /// Like Go's `http.Error`: a plain text body that ends in a newline.
-fn error_response(status: StatusCode, reason: &str) -> Response<Body> {
+pub(crate) fn error_response(status: StatusCode, reason: &str) -> Response<Body> {
     let mut response = text_response(status, format!("{reason}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert("x-content-type-options", nosniff);
@@ -347,14 +364,11 @@ fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     response
 }
 
-fn delivery_failed(error: &DeliveryError) -> Response<Body> {
-    error_response(
-        StatusCode::INTERNAL_SERVER_ERROR,
-        &format!("failed to process raft message ({error})"),
-    )
+fn delivery_failed(error: &DeliveryError) -> String {
+    format!("failed to process raft message ({error})")
 }
 
-fn empty_response(status: StatusCode) -> Response<Body> {
+pub(crate) fn empty_response(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = status;
     response

@@ -15,6 +15,7 @@ mod direct_write;
 mod handler;
 mod hooks;
 mod notes;
+mod parts;
 mod peers;
 mod pipeline;
 mod probe;

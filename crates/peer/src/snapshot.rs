@@ -1,7 +1,8 @@
 //! Snapshot transfer: one POST that carries a MsgSnap, followed by the database image.
 //!
 //! The image is streamed through a small queue of chunks, and is never fully in memory. If it differs from its
-//! announced size, the sender aborts the connection, so that the receiver cannot accept it as complete.
+//! announced size, the sender aborts the connection, so that the receiver cannot accept it as complete. A Quorate
+//! member gets it in [`crate::parts`] instead.
 
 use std::io;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use crate::body::{Body, RequestBody};
 use crate::client::{HttpClient, Timeouts};
 use crate::codec::put_stream_message;
 use crate::hooks::{Level, Value};
+use crate::parts::{Parts, PartsReader, PartsSender};
 use crate::pipeline::{PostError, check_post_response, post_request};
 use crate::shared::Shared;
 use crate::status::Status;
@@ -32,6 +34,7 @@ pub struct Image {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     size: u64,
     remaining: u64,
+    parts: Option<Parts>,
 }
 
 /// The producer's end of an [`Image`].
@@ -46,6 +49,7 @@ pub fn image(size: u64) -> (ImageWriter, Image) {
         chunks,
         size,
         remaining: size,
+        parts: None,
     };
     (ImageWriter { chunks: sender }, image)
 }
@@ -71,6 +75,17 @@ impl ImageWriter {
 }
 
 impl Image {
+    /// Offers the same image as `count` parts, none of them empty. `read` may block. If the peer accepts them, the
+    /// [`ImageWriter`] is closed.
+    #[must_use]
+    pub fn with_parts(self, count: usize, read: impl Fn(usize) -> io::Result<Bytes> + Send + Sync + 'static) -> Image {
+        let parts = Some(Parts {
+            count,
+            read: Arc::new(read),
+        });
+        Image { parts, ..self }
+    }
+
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -93,17 +108,28 @@ impl Image {
 }
 
 /// An incoming database image.
-pub struct ImageReader {
-    /// Image bytes that were read along with the MsgSnap.
-    first: Option<Bytes>,
-    body: RequestBody,
+pub struct ImageReader(Source);
+
+enum Source {
+    /// The image bytes that were read along with the MsgSnap, and the rest.
+    Whole(Option<Bytes>, RequestBody),
+    Parts(PartsReader),
 }
 
 impl ImageReader {
     pub(crate) fn new(first: Bytes, body: RequestBody) -> ImageReader {
-        ImageReader {
-            first: (!first.is_empty()).then_some(first),
-            body,
+        ImageReader(Source::Whole((!first.is_empty()).then_some(first), body))
+    }
+
+    pub(crate) fn of_parts(parts: PartsReader) -> ImageReader {
+        ImageReader(Source::Parts(parts))
+    }
+
+    /// The image's size, if each chunk is one of [`Image::with_parts`]. Those arrive in any order, and can repeat.
+    pub fn size_if_in_parts(&self) -> Option<u64> {
+        match &self.0 {
+            Source::Whole(..) => None,
+            Source::Parts(parts) => Some(parts.size),
         }
     }
 
@@ -112,9 +138,10 @@ impl ImageReader {
     /// # Errors
     /// The sender aborted or timed out. The caller must discard the partial image.
     pub async fn chunk(&mut self) -> Option<io::Result<Bytes>> {
-        match self.first.take() {
-            Some(first) => Some(Ok(first)),
-            None => self.body.chunk().await,
+        match &mut self.0 {
+            Source::Whole(first @ Some(_), _) => first.take().map(Ok),
+            Source::Whole(None, body) => body.chunk().await,
+            Source::Parts(parts) => parts.next().await,
         }
     }
 }
@@ -152,6 +179,8 @@ impl SnapshotSender {
             Ok(bytes) => {
                 self.status.activate();
                 host.report_snapshot(self.peer, true);
+                let [index, peer, size] = fields;
+                let fields = [index, peer, size, ("sent-bytes", bytes.into())];
                 self.shared.log(Level::Info, "sent database snapshot", &fields);
                 self.shared.metrics.sent_bytes(self.peer, bytes);
                 self.shared.metrics.snapshot_send_ended(self.peer, Some(started.elapsed()));
@@ -169,7 +198,13 @@ impl SnapshotSender {
         }
     }
 
-    async fn post(&mut self, message: Message, image: Image) -> Result<u64, PostError> {
+    async fn post(&mut self, message: Message, mut image: Image) -> Result<u64, PostError> {
+        if let Some(parts) = image.parts.take()
+            && let Some(sender) = PartsSender::begin((&self.shared, &self.urls), &message, image.size).await?
+        {
+            drop(image);
+            return sender.send(parts).await;
+        }
         let timing = &self.shared.config.timing;
         let timeouts = Timeouts {
             dial: timing.dial,

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::direct_write::DirectWriter;
 use crate::hooks::{Connect, Host, Level, Log, Metrics, Value};
+use crate::parts::Transfers;
 use crate::peers::{Peer, Remote};
 use crate::shared::{Config, ConfigError, Shared};
 use crate::snapshot::{Image, SNAPSHOTS_IN_FLIGHT};
@@ -28,6 +29,7 @@ pub struct Transport {
     pub(crate) shared: Arc<Shared>,
     members: Arc<RwLock<Members>>,
     snapshots: Arc<Semaphore>,
+    pub(crate) transfers: Arc<Transfers>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,7 @@ impl Transport {
             shared: Arc::new(Shared::new(config, host, connector, metrics, log, runtime)?),
             members: Arc::default(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_IN_FLIGHT)),
+            transfers: Arc::default(),
         })
     }
 
@@ -136,6 +139,7 @@ impl Transport {
     /// Stops permanently. Later stream requests are rejected as from an unknown sender.
     pub fn stop(&self) {
         self.members.write().stopped = true;
+        self.transfers.abandon(u64::MAX);
         self.remove_all();
     }
 

@@ -17,8 +17,8 @@ pub struct ReceivedDatabase {
     temporary: PathBuf,
     file: Option<Box<dyn DiskFile>>,
     len: u64,
-    /// The number of bytes synced so far.
-    synced: u64,
+    /// The number of bytes that have changed since the last sync.
+    unsynced: u64,
 }
 
 /// The sync interval. Flushing a large image all at once would stall other syncs on the disk, including the WAL syncs
@@ -40,7 +40,7 @@ impl ReceivedDatabase {
             temporary,
             file: Some(file),
             len: 0,
-            synced: 0,
+            unsynced: 0,
         })
     }
 
@@ -49,15 +49,31 @@ impl ReceivedDatabase {
     /// # Errors
     /// On an I/O error.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), SnapError> {
+        self.write_at(chunk, self.len)
+    }
+
+    /// Writes a part of an image that arrives in any order.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn write_at(&mut self, part: &[u8], offset: u64) -> Result<(), SnapError> {
         if let Some(file) = &self.file {
-            file.write_at(chunk, self.len).at_snap("write to", &self.temporary)?;
-            self.len += chunk.len() as u64;
-            if self.len - self.synced >= SYNC_BYTES {
-                file.sync_data().at_snap("sync", &self.temporary)?;
-                self.synced = self.len;
-            }
+            file.write_at(part, offset).at_snap("write to", &self.temporary)?;
+            self.len = self.len.max(offset + part.len() as u64);
+            self.unsynced += part.len() as u64;
+        }
+        if self.unsynced >= SYNC_BYTES {
+            self.sync()?;
         }
         Ok(())
+    }
+
+    /// Extends the image with zeros to at least `len` bytes.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn extend_to(&mut self, len: u64) -> Result<(), SnapError> {
+        if self.len < len { self.write_at(&[0], len - 1) } else { Ok(()) }
     }
 
     /// Syncs the complete image, and returns its temporary path, at which it can be verified.
@@ -65,9 +81,9 @@ impl ReceivedDatabase {
     /// # Errors
     /// On an I/O error.
     pub fn sync(&mut self) -> Result<&Path, SnapError> {
-        if let Some(file) = self.file.as_ref().filter(|_| self.synced < self.len) {
+        if let Some(file) = self.file.as_ref().filter(|_| self.unsynced > 0) {
             file.sync_data().at_snap("sync", &self.temporary)?;
-            self.synced = self.len;
+            self.unsynced = 0;
         }
         Ok(&self.temporary)
     }

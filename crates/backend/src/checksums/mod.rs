@@ -8,7 +8,7 @@ mod frame;
 mod startup;
 mod table;
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -153,22 +153,40 @@ impl ReadView {
     /// # Errors
     /// The first damage.
     pub fn verify(&self) -> Result<Digest, BackendError> {
+        self.verify_and_find_free().map(|(digest, _)| digest)
+    }
+
+    /// As [`ReadView::verify`], and also returns the byte ranges of the image's free pages, in order.
+    ///
+    /// # Errors
+    /// The first damage.
+    pub fn verify_and_find_free(&self) -> Result<(Digest, Vec<Range<u64>>), BackendError> {
         let view = self.committed();
-        if let Some(fault) = view.base().check().faults.first() {
+        view.keys()?;
+        let mut expected = view.checks().map(|checks| (checks, checks.sums.table.entries()));
+        let (mut records, mut result) = (0_u64, Ok(()));
+        let report = view
+            .base()
+            .check_and_visit(Bucket::Key.name(), &mut |key, value| match &mut expected {
+                Some(_) if result.is_err() => {}
+                Some((checks, entries)) => result = checks.compare(entries.next(), Some((key, value)), false),
+                None => records += u64::from(record_sum(key, value)),
+            });
+        let report = report.map_err(|error| view.damaged(error))?;
+        if let Some(fault) = report.faults.first() {
             return Err(view.damaged(BackendError::Damaged(fault.to_string())));
         }
-        let mut records = 0_u64;
-        let is_checked = view.checks().is_some();
-        view.scan(Bucket::Key, &[], &[], &mut |key, value| {
-            if !is_checked {
-                records += u64::from(record_sum(key, value));
-            }
-            ControlFlow::Continue(())
-        })?;
-        if let Some(checks) = view.checks() {
+        result?;
+        if let Some((checks, mut entries)) = expected {
+            checks.compare(entries.next(), None, false)?;
             records = checks.sums.table.entries().map(|entry| u64::from(entry.record)).sum();
         }
-        Ok(Digest::of(records, view.verify_small_buckets()?))
+        let page_size = view.base().page_size() as u64;
+        let runs = report.free.chunk_by(|page, next| page + 1 == *next);
+        let free = runs
+            .map(|run| run[0] * page_size..(run[0] + run.len() as u64) * page_size)
+            .collect();
+        Ok((Digest::of(records, view.verify_small_buckets()?), free))
     }
 
     /// Verifies about `bytes` of the base commit's revisions, starting at `from`. Returns where to continue, or `None`

@@ -195,6 +195,7 @@ impl Replicator {
             Input::PeerGone(member) => self.peer_gone(member, effects),
             Input::Wake => self.campaign_if_due(effects),
             Input::Unsent(message) => self.unsent(*message),
+            Input::SnapshotTaken(bytes) => self.retention.allow(bytes),
             Input::SnapshotSent(member, received) => self.snapshot_sent(member, received),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
             Input::WalRead(read, entries) => self.wal_read(read, entries),

@@ -153,6 +153,8 @@ pub enum Input {
     PeerUnreachable(MemberId),
     /// The transport certainly did not send this MsgProp. Its entries are proposed again as soon as possible.
     Unsent(Box<raftpb::Message>),
+    /// The snapshot of an [`Effect::SendSnapshot`] has this size in bytes.
+    SnapshotTaken(u64),
     /// Sending a snapshot to this peer has finished; true if the peer received it.
     SnapshotSent(MemberId, bool),
     /// Transfer leadership to this member.

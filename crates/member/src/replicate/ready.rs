@@ -119,6 +119,7 @@ impl Replicator {
             return;
         }
         self.backlog.append(&request.entries);
+        self.retention.appended(&request.entries);
         self.track_own_removal(&request.entries);
         match self.wal_writes.prepare_batch(request) {
             Ok(batch) => {

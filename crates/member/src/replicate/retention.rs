@@ -17,7 +17,11 @@ pub(super) struct Retention {
     /// While snapshots are in flight, and for a while after, the Raft log is kept for their receivers to continue from.
     pub snapshots_in_flight: u32,
     keep_until_tick: u64,
+    /// Members that have received a snapshot, and still lack entries that have left memory.
+    catching_up: BTreeSet<u64>,
     skipped_purges: u32,
+    /// The bytes by which the WAL may still grow for them after [`MAX_SKIPPED_PURGES`]. Only a purge renews it.
+    allowance: Option<u64>,
     /// Peers for which the WAL is being read.
     reading: BTreeSet<u64>,
 }
@@ -29,8 +33,21 @@ impl Retention {
             memory_bytes: catch_up_bytes / MEMORY_SHARE,
             snapshots_in_flight: 0,
             keep_until_tick: 0,
+            catching_up: BTreeSet::new(),
             skipped_purges: 0,
+            allowance: None,
             reading: BTreeSet::new(),
+        }
+    }
+
+    /// Entries of up to a snapshot's size cost its receiver less than another snapshot.
+    pub fn allow(&mut self, snapshot_bytes: u64) {
+        self.allowance.get_or_insert(snapshot_bytes);
+    }
+
+    pub fn appended(&mut self, entries: &[Entry]) {
+        if let Some(allowance) = &mut self.allowance {
+            *allowance = allowance.saturating_sub(entries.iter().map(|entry| entry.data().len() as u64).sum());
         }
     }
 }
@@ -73,15 +90,30 @@ impl Replicator {
             self.node.progress().any(|(id, progress)| id == *peer && progress.matched < last)
         });
         self.node.storage_mut().loaded = loaded;
+        self.keep_log_for_catching_up();
         if !self.ticks.is_multiple_of(self.intervals.purge) {
             return;
         }
         // Bounded, so that a member that keeps failing its snapshots cannot fill the leader's disk.
-        if self.keeps_log() && self.retention.skipped_purges < MAX_SKIPPED_PURGES {
-            self.retention.skipped_purges += 1;
+        let has_room = self.retention.skipped_purges < MAX_SKIPPED_PURGES || self.retention.allowance > Some(0);
+        if self.keeps_log() && has_room {
+            self.retention.skipped_purges = self.retention.skipped_purges.saturating_add(1);
         } else {
-            self.retention.skipped_purges = 0;
+            (self.retention.skipped_purges, self.retention.allowance) = (0, None);
+            self.retention.catching_up.clear();
             effects.push(Effect::Purge);
+        }
+    }
+
+    /// Installing a large snapshot takes longer than the grace period, and so do the entries that follow it.
+    fn keep_log_for_catching_up(&mut self) {
+        let evicted = self.node.storage().evicted().0;
+        for (peer, progress) in self.node.progress() {
+            if progress.matched >= evicted {
+                self.retention.catching_up.remove(&peer);
+            } else if progress.recent_active && self.retention.catching_up.contains(&peer) {
+                self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
+            }
         }
     }
 
@@ -92,6 +124,7 @@ impl Replicator {
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
         self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
         self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
+        self.retention.catching_up.extend(received.then_some(member.0));
         self.node.report_snapshot(member.0, received);
     }
 

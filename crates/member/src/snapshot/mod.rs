@@ -5,6 +5,7 @@
 //! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
 //! it. Only then are older segments unlocked.
 
+mod parts;
 mod receive;
 mod send;
 
@@ -19,6 +20,7 @@ use crate::cluster::State;
 
 pub use wal::snap::Saved;
 
+pub use parts::{Parts, write_part};
 pub use receive::{Incoming, ReceiveError};
 pub use send::{Outgoing, SendError};
 

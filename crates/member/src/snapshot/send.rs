@@ -11,7 +11,7 @@ use api::{MemberId, RaftIndex};
 use backend::{Backend, BackendError, ReadView};
 use bytes::Bytes;
 
-use super::{DIGEST_PREFIX, DiskSnapshot};
+use super::{DIGEST_PREFIX, DiskSnapshot, Parts};
 use crate::cluster::{self, LoadError};
 
 /// Why a snapshot cannot be built.
@@ -70,7 +70,16 @@ impl Outgoing {
     /// # Errors
     /// The database is damaged, and must not be sent.
     pub fn verify(&self) -> Result<Bytes, BackendError> {
-        Ok([DIGEST_PREFIX, &self.image.verify()?.0].concat().into())
+        self.verify_and_split().map(|(context, _)| context)
+    }
+
+    /// As [`Outgoing::verify`], and also returns the image in the form that a Quorate member accepts.
+    ///
+    /// # Errors
+    /// As [`Outgoing::verify`].
+    pub fn verify_and_split(&self) -> Result<(Bytes, Parts), BackendError> {
+        let (digest, free) = self.image.verify_and_find_free()?;
+        Ok(([DIGEST_PREFIX, &digest.0].concat().into(), Parts::new(self.image.clone(), free)))
     }
 
     /// As [`ReadView::read_image`].

@@ -7,16 +7,17 @@ use std::time::Duration;
 use api::RaftIndex;
 use api::pb::etcdserverpb as pb;
 use api::pb::raftpb::{self, MessageType};
+use backend::{Batch, Bucket};
 use bytes::Bytes;
 use member::bootstrap::{Config, ExistingCluster};
 use member::cluster::{Member, MemberChange};
 use member::database::DatabaseFile;
 use member::propose::Body;
 use member::replicate::{EntryKind, Input};
-use member::snapshot::{Incoming, Outgoing, ReceiveError};
+use member::snapshot::{Incoming, Outgoing, ReceiveError, write_part};
 use world::os::SplitMix;
 use world::sim::{Fault, SimDisk};
-use world::{DynDisk, OpenMode};
+use world::{DynDisk, OpenMode, Rng};
 
 use crate::crash::{member_state, random_request};
 use crate::node::{Node, Stopped};
@@ -329,6 +330,65 @@ fn a_second_image_of_an_index_replaces_the_first_only_if_it_is_valid() {
     assert_eq!(accept(&bytes).expect("it is valid"), outgoing.image_size());
     assert!(accept(&bytes[..8192]).is_err());
     assert!(disk.read_file(&file.received(index)).expect("it exists") == bytes);
+}
+
+#[test]
+fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
+    let (mut leader, mut rng) = (leader(), SplitMix(3));
+    send_random_requests(&mut leader, &mut rng, 20);
+    // Large values that do not compress, of which those in the middle are deleted again.
+    let keys = [Bucket::Auth, Bucket::Alarm, Bucket::AuthRoles].map(|bucket| (bucket, "large"));
+    let change = |leader: &mut Node, (bucket, key): (Bucket, &'static str), value: Option<Vec<u8>>| {
+        let mut batch = Batch::new();
+        match value {
+            Some(value) => batch.put(bucket, key, value),
+            None => batch.delete(bucket, key),
+        }
+        leader.parts.backend.append(batch);
+        leader.commit().expect("commits");
+    };
+    for key in keys {
+        change(
+            &mut leader,
+            key,
+            Some((0..5 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect()),
+        );
+    }
+    change(&mut leader, keys[1], None);
+    let (disk, config) = (SimDisk::new(), learner_config(&leader));
+    let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
+    let (outgoing, file) = (take(&mut leader), file(&disk.dyn_disk(), &config));
+    let (size, (context, parts)) = (outgoing.image_size(), outgoing.verify_and_split().expect("intact"));
+    let parts = Vec::from_iter((0..parts.count()).map(|number| parts.read(number).expect("reads")));
+    let sent: usize = parts.iter().map(Bytes::len).sum();
+    assert!(
+        size > 15 << 20 && parts.len() < 8 && sent < (10 << 20) + (64 << 10),
+        "{sent} of {size}"
+    );
+
+    let (snapshot, context) = (Some(outgoing.snapshot().clone()), Some(context));
+    let incoming = Incoming::of(&raftpb::Message {
+        snapshot,
+        context,
+        ..raftpb::Message::default()
+    });
+    let begin = || wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), outgoing.index().0, 1).expect("begins");
+    let accept = |parts: Vec<&Bytes>| {
+        let mut image = begin();
+        parts
+            .into_iter()
+            .for_each(|part| write_part(&mut image, size, part).expect("writes"));
+        image.extend_to(size).expect("writes");
+        incoming.accept(&file, image)
+    };
+    assert_eq!(accept(parts.iter().rev().chain(&parts[..2]).collect()).expect("valid"), size);
+    for lost in &parts {
+        assert!(accept(parts.iter().filter(|part| *part != lost).collect()).is_err());
+    }
+    let beyond = [&u64::MAX.to_le_bytes()[..], &parts[0][8..]].concat();
+    for invalid in [&parts[0][..5], &parts[0][..50], &beyond] {
+        assert!(write_part(&mut begin(), size, invalid).is_err());
+    }
 }
 
 #[test]

@@ -1,11 +1,16 @@
 //! Snapshot transfer between two transports.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use api::MemberId;
 use api::pb::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::Bytes;
 use peer::image;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{Member, cluster, message, run, wait_until};
 
@@ -141,5 +146,114 @@ fn snapshot_message_without_image_uses_pipeline() {
         })
         .await;
         assert_eq!(receiver.recorder.count(MessageType::MsgSnap), 1);
+    });
+}
+
+const PARTS: usize = 64;
+
+/// Sends an image whose parts are `chunk(0)` and so on. `on_read` is called before each is read.
+fn send_parts(sender: &Member, to: MemberId, on_read: impl Fn(usize) + Send + Sync + 'static) -> peer::ImageWriter {
+    let (writer, image) = image(1);
+    let read = move |number| {
+        on_read(number);
+        Ok(chunk(number as u32))
+    };
+    sender
+        .transport
+        .send_snapshot(snapshot_message(sender.id, to), image.with_parts(PARTS, read));
+    writer
+}
+
+async fn outcome(sender: &Member) -> bool {
+    wait_until("the outcome is reported", || !sender.recorder.snapshot_reports.lock().is_empty()).await;
+    sender.recorder.snapshot_reports.lock().remove(0).1
+}
+
+/// Puts a proxy between the two. `budget` gets the first bytes of each connection. It returns how many more to forward
+/// before the connection breaks, or `None` for a 404.
+async fn through_proxy(sender: &Member, receiver: &Member, budget: fn(&[u8]) -> Option<u64>) {
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), receiver.address);
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    sender.transport.add_peer(receiver.id, &[url]).expect("a valid URL");
+    let forward = move |mut client: TcpStream| async move {
+        let mut first = [0; 20];
+        client.read_exact(&mut first).await?;
+        let Some(budget) = budget(&first) else {
+            client.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await?;
+            return tokio::io::copy(&mut client, &mut tokio::io::sink()).await;
+        };
+        let (mut responses, mut server) = TcpStream::connect(target).await?.into_split();
+        let (requests, mut client) = client.into_split();
+        let mut requests = AsyncReadExt::chain(&first[..], requests.take(budget));
+        tokio::select! {
+            copied = tokio::io::copy(&mut requests, &mut server) => copied,
+            copied = tokio::io::copy(&mut responses, &mut client) => copied,
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client));
+        }
+    });
+}
+
+#[test]
+fn parts_are_read_once_and_arrive_although_no_connection_carries_three() {
+    run(async {
+        let (sender, receiver) = (Member::start(1).await, Member::start(2).await);
+        through_proxy(&sender, &receiver, |_| Some(80 << 10)).await;
+        let reads = Arc::new(AtomicUsize::new(0));
+        let counted = reads.clone();
+        let writer = send_parts(&sender, receiver.id, move |_| _ = counted.fetch_add(1, Ordering::SeqCst));
+        assert!(outcome(&sender).await);
+        assert!(writer.write(chunk(0)).await.is_err() && sender.recorder.has_line("retrying"));
+        assert_eq!(
+            (reads.load(Ordering::SeqCst), receiver.recorder.count(MessageType::MsgSnap)),
+            (PARTS, 1)
+        );
+        let images = receiver.recorder.images.lock();
+        let received = BTreeSet::from_iter(images[0].1.chunks(32 * 1024).map(Bytes::copy_from_slice));
+        assert!(received == (0..PARTS as u32).map(chunk).collect());
+    });
+}
+
+#[test]
+fn a_peer_without_parts_gets_the_whole_image() {
+    run(async {
+        let (sender, receiver) = (Member::start(1).await, Member::start(2).await);
+        through_proxy(&sender, &receiver, |first| {
+            (!first.starts_with(b"POST /raft/parts")).then_some(u64::MAX)
+        })
+        .await;
+        let writer = send_parts(&sender, receiver.id, |_| panic!("a part was read"));
+        writer.write(Bytes::from_static(b"x")).await.unwrap();
+        drop(writer);
+        assert!(outcome(&sender).await);
+        assert_eq!(receiver.recorder.images.lock()[0].1, b"x");
+    });
+}
+
+#[test]
+fn a_transfer_that_another_has_replaced_fails_and_is_not_delivered() {
+    run(async {
+        let members = cluster(3).await;
+        let (gate, reached) = (Arc::new(std::sync::Barrier::new(2)), Arc::new(AtomicUsize::new(0)));
+        let (waiting, counted) = (gate.clone(), reached.clone());
+        send_parts(&members[0], members[2].id, move |number| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            if number == PARTS - 1 {
+                waiting.wait();
+            }
+        });
+        wait_until("the last part is read", || reached.load(Ordering::SeqCst) == PARTS).await;
+        send_parts(&members[1], members[2].id, |_| {});
+        assert!(outcome(&members[1]).await);
+        gate.wait();
+        assert!(!outcome(&members[0]).await);
+        let senders = Vec::from_iter(members[2].recorder.images.lock().iter().map(|(message, _)| message.from()));
+        assert_eq!(
+            (senders, members[2].recorder.count(MessageType::MsgSnap)),
+            (vec![members[1].id.0], 1)
+        );
     });
 }

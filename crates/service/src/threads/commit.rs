@@ -3,12 +3,14 @@
 //!
 //! A failed write or sync exits the process, and is never retried.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::MemberId;
 use api::pb::raftpb::Message;
+use backend::BackendError;
 use bytes::Bytes;
 use compat::sizes;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
@@ -120,11 +122,12 @@ impl CommitThread {
                 if !outgoing.is_for(to) {
                     return Err("the receiver is not in the membership of the snapshot".to_owned());
                 }
-                let context = node.verify_copy(|| outgoing.verify()).map_err(|status| status.message)?;
+                node.raft().send(RaftCommand::Input(Input::SnapshotTaken(outgoing.image_size())));
+                let verified = node.verify_copy(|| outgoing.verify_and_split()).map_err(|status| status.message)?;
                 let transport = node.transport().ok_or("the peer transport has not started yet")?;
-                Ok((outgoing, context, transport))
+                Ok((outgoing, verified, transport))
             };
-            let (outgoing, context, transport) = match prepare() {
+            let (outgoing, (context, parts), transport) = match prepare() {
                 Ok(prepared) => prepared,
                 Err(reason) => {
                     let fields = [field("remote-peer-id", to.to_string()), field("error", reason)];
@@ -134,14 +137,19 @@ impl CommitThread {
             };
             (message.snapshot, message.context) = (Some(outgoing.snapshot().clone()), Some(context));
             let (writer, image) = peer::image(outgoing.image_size());
-            transport.send_snapshot(message, image);
+            transport.send_snapshot(message, image.with_parts(parts.count(), move |number| parts.read(number)));
             let written = outgoing.write_image(&mut |bytes| {
                 let mut chunks = bytes.chunks(SNAPSHOT_CHUNK_BYTES);
                 chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
             });
             // The transport detects the truncated stream, and reports the failure to Raft.
-            if let Err(error) = written {
-                log::warn("sending a database snapshot was interrupted", &[field("error", error.to_string())]);
+            match written {
+                // The transport has failed, which it logs, or sends the parts instead.
+                Err(BackendError::Image(error)) if error.kind() == ErrorKind::BrokenPipe => {}
+                Err(error) => {
+                    log::warn("sending a database snapshot was interrupted", &[field("error", error.to_string())])
+                }
+                Ok(()) => {}
             }
         });
     }

@@ -10,7 +10,7 @@ use api::pb::raftpb::Message;
 use bytes::Bytes;
 use member::database::DatabaseFile;
 use member::replicate::Input;
-use member::snapshot::Incoming;
+use member::snapshot::{Incoming, write_part};
 use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, StreamVerdict};
 use telemetry::log;
 use tokio::sync::{Notify, mpsc};
@@ -126,13 +126,18 @@ impl MemberHost {
         };
         let (index, number) = (incoming.index().0, self.node.ids().next());
         let (metrics, started) = (self.node.metrics().clone(), Instant::now());
+        let size_if_in_parts = image.size_if_in_parts();
         let writing = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut file = wal::ReceivedDatabase::begin(&database.disk, database.snap_dir.clone(), index, number)
                 .map_err(io::Error::other)?;
             loop {
                 match chunks.blocking_recv() {
-                    Some(Some(chunk)) => file.write(&chunk).map_err(io::Error::other)?,
+                    Some(Some(chunk)) => match size_if_in_parts {
+                        Some(size) => write_part(&mut file, size, &chunk)?,
+                        None => file.write(&chunk).map_err(io::Error::other)?,
+                    },
                     Some(None) => {
+                        file.extend_to(size_if_in_parts.unwrap_or(0)).map_err(io::Error::other)?;
                         let written = Instant::now();
                         file.sync().map_err(io::Error::other)?;
                         metrics.snap_db_fsync_duration_seconds.observe_duration(written.elapsed());

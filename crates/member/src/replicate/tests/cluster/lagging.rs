@@ -77,3 +77,44 @@ fn a_snapshot_in_flight_postpones_a_bounded_number_of_purges() {
     (0..interval).for_each(|_| cluster.tick());
     assert_eq!(cluster.purges[leader], 1);
 }
+
+/// A cluster whose leader has begun to send a snapshot of this size, and that leader and the receiver.
+fn sending_snapshot(bytes: u64) -> (TestCluster, usize, usize) {
+    let (mut cluster, leader, lagging, _) = with_lagging_follower();
+    let read = cluster.wal_reads.pop().unwrap();
+    cluster.step(leader, Input::WalRead(read, Vec::new()));
+    cluster.step(leader, Input::SnapshotTaken(bytes));
+    (cluster, leader, lagging)
+}
+
+/// The number of purges at `member` so far, after this many more intervals.
+fn purges_after(cluster: &mut TestCluster, member: usize, intervals: u32) -> usize {
+    (0..cluster.members[member].intervals.purge * u64::from(intervals)).for_each(|_| cluster.tick());
+    cluster.purges[member]
+}
+
+#[test]
+fn a_long_transfer_keeps_the_wal_until_it_has_grown_by_the_size_of_the_snapshot() {
+    let (mut cluster, leader, _) = sending_snapshot(VALUE_BYTES as u64);
+    assert_eq!(purges_after(&mut cluster, leader, 2 * MAX_SKIPPED_PURGES), 0);
+    let proposal = Proposal {
+        id: ProposalId(WRITES),
+        kind: EntryKind::Normal,
+        data: vec![0; VALUE_BYTES].into(),
+        of_leader: false,
+    };
+    cluster.step(leader, Input::Propose(vec![proposal]));
+    // A second attempt gets no more room.
+    cluster.step(leader, Input::SnapshotTaken(u64::MAX));
+    assert_eq!(purges_after(&mut cluster, leader, 1), 1);
+}
+
+#[test]
+fn the_wal_is_kept_while_the_receiver_responds_and_is_behind() {
+    let (mut cluster, leader, lagging) = sending_snapshot(0);
+    cluster.step(leader, Input::SnapshotSent(MemberId(lagging as u64 + 1), true));
+    assert_eq!(purges_after(&mut cluster, leader, 5), 0);
+    assert_eq!(cluster.snapshots_sent, 1, "only the catching up keeps the WAL");
+    cluster.partitioned[lagging] = true;
+    assert!(purges_after(&mut cluster, leader, 3) > 0);
+}

@@ -1,0 +1,124 @@
+//! The sending side of a transfer in parts.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use api::pb::raftpb::Message;
+use bytes::Bytes;
+use http::StatusCode;
+use tokio::time::Instant;
+
+use super::{PATH, SIZE_HEADER};
+use crate::body::Body;
+use crate::client::{HttpClient, Timeouts};
+use crate::codec::encode_message;
+use crate::hooks::Value;
+use crate::pipeline::{PostError, post_request};
+use crate::shared::Shared;
+use crate::url::UrlPicker;
+
+/// A request that keeps failing for this long ends the transfer.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+const CONTENT_TYPE: &str = "application/octet-stream";
+
+/// An image as numbered parts, none of them empty. `read` may block.
+pub(crate) struct Parts {
+    pub count: usize,
+    pub read: Arc<dyn Fn(usize) -> io::Result<Bytes> + Send + Sync>,
+}
+
+/// A transfer that its receiver has accepted.
+pub(crate) struct PartsSender<'s> {
+    shared: &'s Arc<Shared>,
+    urls: &'s UrlPicker,
+    path: String,
+}
+
+fn client(shared: &Arc<Shared>) -> HttpClient {
+    let timing = &shared.config.timing;
+    let (dial, read, write) = (timing.dial, Some(timing.post_answer), Some(timing.post_answer));
+    HttpClient::new(shared.clone(), Timeouts { dial, read, write })
+}
+
+impl<'s> PartsSender<'s> {
+    /// `None` if the peer does not accept parts. If that is for a reason other than its version, it also rejects the
+    /// whole image, and names the reason then.
+    pub async fn begin(
+        (shared, urls): (&'s Arc<Shared>, &'s UrlPicker),
+        message: &Message,
+        size: u64,
+    ) -> Result<Option<PartsSender<'s>>, PostError> {
+        let url = urls.pick();
+        let mut request = post_request(shared, &url, PATH, CONTENT_TYPE, Body::full(encode_message(message)))?;
+        request.headers_mut().insert(SIZE_HEADER, size.into());
+        let (status, body) = client(shared).send(&url, request).await.inspect_err(|_| urls.mark_failed(&url))?;
+        let token = std::str::from_utf8(&body).ok().and_then(|token| token.parse::<u64>().ok());
+        let path = token
+            .filter(|_| status == StatusCode::CREATED)
+            .map(|token| format!("{PATH}/{token}"));
+        Ok(path.map(|path| PartsSender { shared, urls, path }))
+    }
+
+    /// Returns the number of bytes sent, once the peer has passed the snapshot to Raft.
+    pub async fn send(self, parts: Parts) -> Result<u64, PostError> {
+        let next = AtomicUsize::new(0);
+        // Several at once, so that reading, compression, the network and the receiver's disk overlap.
+        let worker = || self.send_some(&parts, &next);
+        let sent = tokio::try_join!(worker(), worker(), worker(), worker())?;
+        // This releases the image's pages while the peer verifies it.
+        drop(parts);
+        let mut client = client(self.shared);
+        while self.post(&mut client, Bytes::new()).await? == StatusCode::ACCEPTED {}
+        Ok(<[u64; 4]>::from(sent).iter().sum())
+    }
+
+    async fn send_some(&self, parts: &Parts, next: &AtomicUsize) -> Result<u64, PostError> {
+        let (mut client, mut sent) = (client(self.shared), 0);
+        while let Some(number) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < parts.count) {
+            let read = parts.read.clone();
+            let part = tokio::task::spawn_blocking(move || read(number))
+                .await
+                .map_err(io::Error::other)??;
+            sent += part.len() as u64;
+            self.post(&mut client, part).await?;
+        }
+        Ok(sent)
+    }
+
+    /// Repeats the request until the peer itself responds.
+    async fn post(&self, client: &mut HttpClient, body: Bytes) -> Result<StatusCode, PostError> {
+        let mut first_failure = None;
+        loop {
+            let url = self.urls.pick();
+            let request = post_request(self.shared, &url, &self.path, CONTENT_TYPE, Body::full(body.clone()))?;
+            let error = match client.send(&url, request).await {
+                Ok((status @ (StatusCode::NO_CONTENT | StatusCode::ACCEPTED), _)) => return Ok(status),
+                Ok((StatusCode::CONFLICT, reason)) => {
+                    return Err(io::Error::other(String::from_utf8_lossy(&reason).trim_end()).into());
+                }
+                Ok((status, _)) => {
+                    let error = PostError::Status {
+                        status,
+                        url: url.to_string(),
+                    };
+                    // A proxy gives a server error while it cannot reach the peer.
+                    if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT {
+                        return Err(error);
+                    }
+                    error
+                }
+                Err(error) => error.into(),
+            };
+            self.urls.mark_failed(&url);
+            if first_failure.get_or_insert_with(Instant::now).elapsed() >= RESUME_TIMEOUT {
+                return Err(error);
+            }
+            let fields = [("error", Value::from(error.to_string()))];
+            self.shared
+                .warn_rate_limited("failed to send a part of a database snapshot; retrying", &fields);
+            tokio::time::sleep(self.shared.config.timing.redial).await;
+        }
+    }
+}
