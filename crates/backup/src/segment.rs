@@ -126,7 +126,8 @@ impl Segment {
 /// `None` if compression saves nothing, as with values that Kubernetes has encrypted.
 fn compress(body: &[u8]) -> Option<Vec<u8>> {
     const SAMPLE_BYTES: usize = 16 << 10;
-    // Compressing such a body in full would limit the backup to about 20 MB/s.
+    const HEAVY_BYTES: usize = 4 << 20;
+    // Such a body is the slowest to compress, and would limit the backup's rate.
     if body.len() > 16 * SAMPLE_BYTES {
         let samples = body.chunks(body.len().div_ceil(4)).map(|part| &part[..SAMPLE_BYTES]);
         let saved: usize = samples.filter_map(compress).map(|small| SAMPLE_BYTES - small.len()).sum();
@@ -134,7 +135,9 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
             return None;
         }
     }
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    // Level 1 is twice as fast, which matters only under heavy writes.
+    let level = if body.len() >= HEAVY_BYTES { 1 } else { 2 };
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(level));
     let compressed = encoder
         .write_all(body)
         .and_then(|()| encoder.finish())

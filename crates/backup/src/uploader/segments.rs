@@ -19,6 +19,9 @@ use crate::target::Item;
 /// A segment with more bytes of entries is not worth uploading again in a merge.
 const SMALL_BYTES: usize = 512 << 10;
 
+/// Under a backlog and with a fast store, a segment grows to 16 MiB.
+const MAX_DOUBLINGS: u32 = 2;
+
 /// In bytes per second. Members do not take over from an uploader that is at least this fast.
 const MIN_UPLOAD_RATE: u64 = 256 << 10;
 
@@ -57,6 +60,8 @@ pub struct Progress {
     /// This member's last upload took long enough for another member's to appear.
     was_slow: bool,
     next_upload: Duration,
+    /// How often the size of a segment is doubled, to spread the cost of a request over more entries.
+    doublings: u32,
     run: Option<Run>,
     /// The end of the history when the WAL first failed to continue it, and the time.
     stuck: Option<(u64, Duration)>,
@@ -65,6 +70,21 @@ pub struct Progress {
 impl Progress {
     pub fn reset(&mut self) {
         *self = Progress::default();
+    }
+
+    fn max_bytes(&self) -> usize {
+        MAX_SEGMENT_BYTES << self.doublings
+    }
+
+    /// An upload should take at most two `interval`s, or other members would take over.
+    fn adapt_size(&mut self, entry_bytes: usize, took: Duration, interval: Duration) {
+        if took > 2 * interval {
+            self.doublings = self.doublings.saturating_sub(1);
+        } else if took < interval && entry_bytes >= self.max_bytes() {
+            self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
+        } else if entry_bytes < MAX_SEGMENT_BYTES {
+            self.doublings = 0;
+        }
     }
 }
 
@@ -117,7 +137,7 @@ impl Uploader {
 
     fn upload_after(&mut self, log: &mut dyn Log, history: HistoryName, end: Point) -> Result<(), String> {
         let applied = self.timeline.applied();
-        match self.encode(log, history, end, applied, MAX_SEGMENT_BYTES) {
+        match self.encode(log, history, end, applied, self.segments.max_bytes()) {
             Ok((upload, request)) => {
                 let has_backlog = upload.end.index < applied;
                 self.segments.next_upload = if has_backlog {
@@ -189,6 +209,8 @@ impl Uploader {
         }
         self.recovered();
         self.segments.was_slow = self.rank > 0 && self.now >= began + self.settings.timing.upload * 2;
+        self.segments
+            .adapt_size(upload.entry_bytes, self.now.saturating_sub(began), self.settings.timing.upload);
         let is_small = upload.entry_bytes < SMALL_BYTES;
         let extends = |run: &Run| run.last == upload.from.index && run.bytes < MAX_SEGMENT_BYTES;
         if !is_small || !self.segments.run.as_ref().is_some_and(extends) {
@@ -259,9 +281,22 @@ impl Uploader {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_grow_while_they_are_full_and_quick() {
+        let mut progress = Progress::default();
+        let uploads = [(4, 600), (4, 100), (8, 100), (16, 100), (9, 100), (16, 1100), (8, 900), (1, 100)];
+        let sizes = uploads.map(|(mebibytes, millis)| {
+            progress.adapt_size(mebibytes << 20, Duration::from_millis(millis), Duration::from_millis(500));
+            progress.max_bytes() >> 20
+        });
+        assert_eq!(sizes, [4, 8, 16, 16, 16, 8, 8, 4]);
+    }
+
     #[test]
     fn followers_rank_before_the_leader() {
-        let ranks = |leader| [3, 1, 2].map(|own| super::rank(own, leader, [3, 1, 2].into_iter()));
+        let ranks = |leader| [3, 1, 2].map(|own| rank(own, leader, [3, 1, 2].into_iter()));
         assert_eq!(ranks(1), [1, 2, 0]);
         assert_eq!(ranks(0), [2, 0, 1]);
     }

@@ -112,7 +112,7 @@ pub fn changes(
             continue;
         }
         replay.download(snapshot)?;
-        let opened = OfflineApplier::open(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
+        let opened = OfflineApplier::open_own(disk, replay.path).map_err(|error| Failure::new(error.to_string()));
         collector.collect(&opened?, None)?;
         let end = replay.run(&mut snapshot.point(), history.tip(), &mut |database, mark| {
             collector.collect(database, mark.map(|mark| mark.time)).map(ControlFlow::Continue)

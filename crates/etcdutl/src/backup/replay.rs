@@ -19,6 +19,8 @@ use crate::progress::Progress;
 
 /// How often a history is listed again without progress, because members merge and expire objects meanwhile.
 const MAX_RELISTINGS: usize = 3;
+/// Writeback starts after so many bytes, so that the disk works during the download.
+const WRITEBACK_BYTES: u64 = 8 << 20;
 
 /// Called after each entry with the database and the entry's mark. `Break` ends the replay without committing.
 pub type Visit<'v> = &'v mut dyn FnMut(&OfflineApplier, Option<&Mark>) -> Result<ControlFlow<()>, Failure>;
@@ -161,14 +163,20 @@ impl Replay<'_> {
         let local = |error| Unreadable::Fatal(compat::errno::at_path("create", self.path, &error));
         let file = self.disk.open(self.path, OpenMode::CreateIfMissing(0o600)).map_err(local)?;
         file.set_len(0).map_err(local)?;
-        let (mut at, mut progress) = (0, Progress::new("downloading the snapshot"));
+        let (mut at, mut syncing, mut progress) = (0, 0, Progress::new("downloading the snapshot"));
         download::snapshot(&self.selection.target, self.selection.history.name, snapshot, &mut |bytes| {
             let written = file.write_at(bytes, at);
             written.map_err(|error| std::io::Error::other(compat::errno::at_path("write", self.path, &error)))?;
             at += bytes.len() as u64;
+            if at - syncing >= WRITEBACK_BYTES {
+                file.begin_sync(syncing, at - syncing);
+                syncing = at;
+            }
             progress.show_amount(at);
             Ok(())
-        })
+        })?;
+        file.sync_data()
+            .map_err(|error| Unreadable::Fatal(compat::errno::at_path("sync", self.path, &error)))
     }
 
     /// Only applying an entry shows whether it creates a revision, so the first pass goes one entry too far.
@@ -191,7 +199,7 @@ impl Replay<'_> {
     pub fn run(&self, point: &mut Option<Point>, end: u64, visit: Visit<'_>) -> Result<ReplayEnd, Failure> {
         let Selection { target, history, .. } = self.selection;
         let mut pass = Pass {
-            database: OfflineApplier::open(self.disk, self.path).map_err(|error| failed(&error))?,
+            database: OfflineApplier::open_own(self.disk, self.path).map_err(|error| failed(&error))?,
             point: *point,
             committed: point,
             end,

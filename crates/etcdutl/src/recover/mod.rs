@@ -75,10 +75,11 @@ impl SurvivingData {
             .map_err(|error| failed("create", path, error))?;
         let len = files::stat(disk, &self.database)?;
         copy(&*from, &*to, len)?;
+        to.sync_data().map_err(|error| failed("sync", path, error))?;
         drop(to);
         let Some(wal_path) = &self.wal_dir else { return Ok(()) };
         let replay_failed = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", wal_path.display()));
-        let mut database = OfflineApplier::open(disk, path).map_err(|error| replay_failed(&error))?;
+        let mut database = OfflineApplier::open_own(disk, path).map_err(|error| replay_failed(&error))?;
         let consistent_index = database.applied().0.0;
         let entries = read_wal(disk, wal_path, Some(consistent_index))
             .map_err(|error| replay_failed(&error))?

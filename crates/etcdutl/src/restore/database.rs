@@ -21,11 +21,14 @@ pub struct Ready {
     pub old_members: Vec<MemberId>,
 }
 
-/// Changes the database in place, durably. All pages are checked first: a snapshot's checksum proves only that these are
+/// Changes a database that this process has written and synced, in place and durably.
+///
+/// All pages are checked first: a snapshot's checksum proves only that these are
 /// the bytes that a member sent, and its disk may have corrupted them before.
 pub fn prepare(disk: &DynDisk, path: &Path, cluster: &RestoredCluster, restore: &Restore) -> Result<Ready, Failure> {
     let options = Options {
         verify: Verify::Always,
+        settled: true,
         ..Options::default()
     };
     let db = Db::open(disk, path, options).map_err(|error| {

@@ -294,6 +294,8 @@ impl Snapshot {
         let created = disk.open(path, OpenMode::CreateNew(0o600));
         let file = created.map_err(|error| Failure::new(compat::errno::at_path("create", path, &error)))?;
         let found = copy::copy(&*self.file, &*file, self.database_len)?;
+        file.sync_data()
+            .map_err(|error| Failure::new(compat::errno::at_path("sync", path, &error)))?;
         match self.hash {
             Some(expected) if expected != found => Err(Failure::new(format!(
                 "expected sha256 {}, got {}",

@@ -43,9 +43,23 @@ impl OfflineApplier {
     /// # Errors
     /// `OpenError`.
     pub fn open(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
+        OfflineApplier::open_with(disk, path, false)
+    }
+
+    /// Opens a file that this process has written and synced, which need not be read from the disk again.
+    ///
+    /// # Errors
+    /// `OpenError`.
+    pub fn open_own(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
+        OfflineApplier::open_with(disk, path, true)
+    }
+
+    fn open_with(disk: &DynDisk, path: &Path, settled: bool) -> Result<OfflineApplier, OpenError> {
         let config = Config::single("", path.to_owned(), "", "");
         let options = Options {
             batch_limit: BATCH_LIMIT,
+            settled,
+            reads_keys: true,
             ..Options::default()
         };
         let (backend, committer) = Backend::open(disk, path, options)?;
