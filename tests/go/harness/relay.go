@@ -31,6 +31,29 @@ type Relay struct {
 	links map[*Member]Link
 	// The source of each open connection, or nil if it is unknown.
 	sources map[net.Conn]*Member
+	// The limit of LimitTotal, and when the bytes that it has admitted will have passed.
+	totalBytesPerSecond int
+	busyUntil           time.Time
+}
+
+// LimitTotal limits all connections together, in both directions.
+func (r *Relay) LimitTotal(bytesPerSecond int) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.totalBytesPerSecond = bytesPerSecond
+}
+
+// admit returns when these bytes will have passed. It makes up for up to 10 ms, because sleeps last longer than requested.
+func (r *Relay) admit(bytes int) time.Time {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.totalBytesPerSecond > 0 {
+		if earliest := time.Now().Add(-10 * time.Millisecond); r.busyUntil.Before(earliest) {
+			r.busyUntil = earliest
+		}
+		r.busyUntil = r.busyUntil.Add(time.Duration(bytes) * time.Second / time.Duration(r.totalBytesPerSecond))
+	}
+	return r.busyUntil
 }
 
 func startRelay(m *Member) *Relay {
@@ -142,6 +165,7 @@ func (r *Relay) copy(to io.Writer, from io.Reader, source *Member, done chan<- s
 			if link.BytesPerSecond > 0 {
 				time.Sleep(time.Duration(n) * time.Second / time.Duration(link.BytesPerSecond))
 			}
+			time.Sleep(time.Until(r.admit(n)))
 			chunks <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(link.Delay)}
 			if err != nil {
 				return

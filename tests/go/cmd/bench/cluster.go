@@ -28,6 +28,12 @@ type cluster struct {
 }
 
 func startCluster(r run, size int) *cluster {
+	c := newCluster(r, size)
+	c.start()
+	return c
+}
+
+func newCluster(r run, size int) *cluster {
 	config := harness.Config{Dir: r.dir}
 	if r.has("tls") {
 		config.TLS = &harness.Certificate{CommonName: "bench", RSA: true}
@@ -48,11 +54,24 @@ func startCluster(r run, size int) *cluster {
 		}
 		c.members = append(c.members, &member{Member: m})
 	}
+	return c
+}
+
+func (c *cluster) start() {
 	c.Start()
 	for _, m := range c.members {
 		m.client = c.connect(m)
 	}
-	return c
+}
+
+// leader returns its index in members.
+func (c *cluster) leader() int {
+	leader := slices.IndexFunc(c.members, func(m *member) bool {
+		status := must(m.client.Status(background, m.ClientURL))
+		return status.Leader == status.Header.MemberId
+	})
+	check(leader >= 0, "the cluster has no leader")
+	return leader
 }
 
 func (r run) binary(name string) string { return must(filepath.Abs(filepath.Join(r.binaries, name))) }

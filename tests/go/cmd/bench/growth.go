@@ -38,7 +38,7 @@ func init() {
 	for _, g := range growthScenarios {
 		defaults := map[string]string{"size": strconv.Itoa(g.size), "scale": "1", "seconds": "3", "settle": "60", "events": "100000"}
 		scenarios["growth/"+g.name] = scenario{defaults: defaults, measure: func(r run) []figure {
-			r.flags = []string{"--quota-backend-bytes=137438953472"}
+			r.flags = []string{largeQuota}
 			c := startCluster(r, g.members)
 			defer c.Close()
 			return g.measure(c, max(1, int(float64(r.number("size"))*must(strconv.ParseFloat(r.options["scale"], 64)))))
@@ -186,11 +186,7 @@ func largeStore(c *cluster, keys, bytes int) []figure {
 
 // catchUp restarts a follower that missed this many Raft entries, under 1,000 puts per second.
 func catchUp(c *cluster, size int) []figure {
-	leader := slices.IndexFunc(c.members, func(m *member) bool {
-		status := must(m.client.Status(background, m.ClientURL))
-		return status.Leader == status.Header.MemberId
-	})
-	check(leader >= 0, "the cluster has no leader")
+	leader := c.leader()
 	follower := c.members[(leader+1)%3]
 	put := func(n int) { must(c.members[(leader+n%2*2)%3].client.Put(background, podKey(n), noise[:valueBytes])) }
 	follower.Kill()

@@ -60,11 +60,15 @@ type object struct {
 }
 
 func (o *object) update(client *clientv3.Client, size int, options ...clientv3.OpOption) error {
+	return o.set(client, noise[:size], options...)
+}
+
+func (o *object) set(client *clientv3.Client, value string, options ...clientv3.OpOption) error {
 	o.Lock()
 	defer o.Unlock()
 	known := o.revision.Load()
 	response, err := client.Txn(background).If(clientv3.Compare(clientv3.ModRevision(o.key), "=", known)).
-		Then(clientv3.OpPut(o.key, noise[:size], options...)).Else(clientv3.OpGet(o.key)).Commit()
+		Then(clientv3.OpPut(o.key, value, options...)).Else(clientv3.OpGet(o.key)).Commit()
 	if err != nil {
 		return err
 	}

@@ -34,6 +34,12 @@ Scenarios, with their default options:
                                   Both imitate Kubernetes 1.38; with minor=37, gets bypass the cache and watches want previous values
   small,seconds=3                 100 clients put and get 256 bytes
   restart,megabytes=600           startup of one member after a clean stop
+  crash,megabytes=600,disk=125    the same after SIGKILL, on a disk of so many MB/s; needs root and cgroup v1
+  large,megabytes=15000,kilobytes=100,memory=2048,rate=250,compact=300,seconds=1800
+                                  one member with this much live data and MiB of memory, under updates and a watch, with a
+                                  compaction at this interval in seconds; needs root and cgroup v1
+  replace,megabytes=10000,kilobytes=100,link=125,rate=50
+                                  an empty member replaces one of three, over a link of so many MB/s, under updates
   etcdctl,calls=20                one etcdctl process per request
   growth/KIND,size=N,scale=1      the cost of one job of size times scale items; growth alone runs every kind
 
@@ -77,7 +83,12 @@ var scenarios = map[string]scenario{
 	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
 	"small":      {small, map[string]string{"seconds": "3"}},
 	"restart":    {restart, map[string]string{"megabytes": "600"}},
-	"etcdctl":    {etcdctl, map[string]string{"calls": "20"}},
+	"crash":      {crash, map[string]string{"megabytes": "600", "disk": "125"}},
+	"large": {large, map[string]string{
+		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "compact": "300", "seconds": "1800",
+	}},
+	"replace": {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
+	"etcdctl": {etcdctl, map[string]string{"calls": "20"}},
 }
 
 func (r run) number(option string) int { return must(strconv.Atoi(r.options[option])) }
