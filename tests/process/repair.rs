@@ -273,6 +273,8 @@ async fn a_large_database_is_verified_after_startup() {
 
     cluster.kill(0);
     damage(&cluster.specs[0]).await;
+    // As under kubeadm.
+    cluster.specs[0].extra.push("--feature-gates=InitialCorruptCheck=true".into());
     cluster.restart(0);
     wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 1").await;
     let record = cluster.specs[0].data.join("member/quarantine");

@@ -156,6 +156,7 @@ fn next_checks(shared: &Shared, sealed: &EpochView, small: u64) -> Option<Arc<Ch
         header: before.header,
         name: before.name,
         damage: before.damage.clone(),
+        journal: before.journal.clone(),
     }))
 }
 

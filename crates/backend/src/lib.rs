@@ -338,13 +338,14 @@ impl Shared {
     fn start_checks(
         &self,
         Started {
-            checks,
+            mut checks,
             journal,
             rebuilt,
             is_scanned,
         }: Started,
     ) {
         let file = journal.clone();
+        checks.journal = Some(journal.clone());
         self.db.announce_commits(move |commit| journal.lock().announce(commit));
         self.journal.get_or_init(|| OpenJournal { file, rebuilt, is_scanned });
         self.rebase(Some(Arc::new(checks)));

@@ -154,6 +154,16 @@ impl<'a> NodeRef<'a> {
         })
     }
 
+    /// Whether it has more overflow pages than its elements need. bbolt adds one page to a node that fills its last.
+    pub fn has_spare_pages(&self, page_size: usize) -> bool {
+        let end = |index| {
+            let (element, _) = self.element(index);
+            let sizes = if self.is_leaf { 8..16 } else { 4..8 };
+            self.key_offset(index) + sizes.step_by(4).map(|at| u32_at(element, at) as usize).sum::<usize>()
+        };
+        (0..self.count).rev().all(|index| end(index) + page_size < self.data.len())
+    }
+
     /// The flags of a leaf element, without a bounds check of its key or value.
     pub fn leaf_flags(&self, index: usize) -> u32 {
         u32_at(self.element(index).0, 0)

@@ -90,7 +90,18 @@ impl Version {
     #[inline]
     pub fn node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
         let (header, data) = self.raw(id)?;
-        NodeRef::new(data, id).ok_or_else(|| self.node_fault(id, &header))
+        self.node_of(id, &header, data)
+    }
+
+    /// As [`Version::node`], from the result of [`Version::raw`].
+    #[inline]
+    pub fn node_of<'a>(&self, id: PageId, header: &Header, data: &'a [u8]) -> Result<NodeRef<'a>, PageError> {
+        let node = NodeRef::new(data, id).ok_or_else(|| self.node_fault(id, header))?;
+        // No checksum covers the header, and a commit would free the pages of other nodes along with this one.
+        if header.overflow > 0 && node.has_spare_pages(self.handle.page_size) {
+            return Err(self.fault(id, PageFault::Other("has more overflow pages than its content needs".to_owned())));
+        }
+        Ok(node)
     }
 
     #[cold]

@@ -220,18 +220,19 @@ impl<'v, 'w, F: FnMut(Fault) -> WalkControl> Walk<'v, 'w, F> {
         if !self.reach(id, &header) {
             return None;
         }
-        let Some(node) = NodeRef::new(data, id) else {
-            let error = self.version.node(id).err();
-            match error {
-                Some(error) if header.flags == BRANCH || header.flags == LEAF => {
-                    self.fault(page_fault(&error, &self.stack_to(id).0))
-                }
-                _ => self.fault(Fault::UnexpectedType {
+        let node = match self.version.node_of(id, &header, data) {
+            Ok(node) => node,
+            Err(error) if header.flags == BRANCH || header.flags == LEAF => {
+                self.fault(page_fault(&error, &self.stack_to(id).0));
+                return None;
+            }
+            Err(_) => {
+                self.fault(Fault::UnexpectedType {
                     page: id,
                     flags: header.flags,
-                }),
+                });
+                return None;
             }
-            return None;
         };
         if self.stack.len() >= MAX_DEPTH {
             let error = self.version.cycle_fault(id, MAX_DEPTH as u64);

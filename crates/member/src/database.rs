@@ -40,13 +40,14 @@ impl DatabaseFile {
         Backend::open(&self.disk, &self.path(), self.options.clone())
     }
 
-    /// Opens a database that this process has received.
+    /// Opens a database that this process has received. The caller must build its key index before any commit.
     ///
     /// # Errors
     /// As [`Backend::open`].
     pub fn open_received(&self) -> Result<(Backend, Committer), BackendError> {
         let settled = Options {
             settled: true,
+            reads_keys: true,
             ..self.options.clone()
         };
         Backend::open(&self.disk, &self.path(), settled)

@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use api::Revision;
-use backend::{Bucket, RecordSum, RevisionKey};
+use backend::{Bucket, ReadView, RecordSum, RevisionKey};
 use parking_lot::Mutex;
 
 use crate::MvccError;
@@ -12,6 +12,7 @@ use crate::index::KeepSet;
 use crate::store::Core;
 
 const MAX_STORED_HASHES: usize = 10;
+const SUMS_AT_ONCE: usize = 10_000;
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +57,48 @@ impl<'k> Hasher<'k> {
     pub fn add_sum(&mut self, record: &RecordSum) {
         if self.covers(record.at) {
             self.hash = crate::crc::combine(self.hash, record.crc, record.len);
+        }
+    }
+
+    fn add_values(
+        &mut self,
+        view: &ReadView,
+        end: Revision,
+        survives: impl Fn(RevisionKey) -> bool,
+    ) -> Result<(), MvccError> {
+        let mut result = Ok(());
+        view.scan(Bucket::Key, &[], &end.to_key(), &mut |key, value| {
+            match RevisionKey::parse(key) {
+                Some(at) if survives(at) => self.add(at, key, value),
+                Some(_) => {}
+                None => result = Err(MvccError::NotARevision(key.to_vec())),
+            }
+            if result.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        result
+    }
+
+    fn add_sums(
+        &mut self,
+        view: &ReadView,
+        end: Revision,
+        survives: impl Fn(RevisionKey) -> bool,
+    ) -> Result<(), MvccError> {
+        let mut from = Revision::default();
+        loop {
+            let records = view.record_sums(from, end, SUMS_AT_ONCE)?;
+            let Some(last) = records.last().map(|record| record.at.revision) else {
+                return Ok(());
+            };
+            records
+                .iter()
+                .filter(|record| survives(record.at))
+                .for_each(|record| self.add_sum(record));
+            from = Revision::new(last.main, last.sub + 1);
         }
     }
 
@@ -107,8 +150,8 @@ impl CompactionHashes {
 }
 
 impl Core {
-    /// Computes HashKV. Revision 0 means the current one.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, MvccError> {
+    /// Computes HashKV. Revision 0 means the current one. Unless `reads_values`, it takes the records' checksums on trust.
+    pub fn hash_kv(&self, revision: i64, reads_values: bool) -> Result<HashKv, MvccError> {
         if revision != 0
             && let Some(hash) = self.hashes.find(revision)
         {
@@ -135,24 +178,14 @@ impl Core {
                 continue;
             }
             let mut hasher = Hasher::new(compacted, at, &keep);
-            let mut invalid_key = None;
-            let end = Revision::new(at.saturating_add(1), 0).to_key();
-            view.scan(Bucket::Key, &[], &end, &mut |key, value| match RevisionKey::parse(key) {
-                Some(at) => {
-                    let is_obsolete =
-                        |survivors: &KeepSet| at.revision.main <= compacted && !survivors.contains(at.revision);
-                    if !survivors.as_ref().is_some_and(is_obsolete) {
-                        hasher.add(at, key, value);
-                    }
-                    ControlFlow::Continue(())
-                }
-                None => {
-                    invalid_key = Some(key.to_vec());
-                    ControlFlow::Break(())
-                }
-            })?;
-            if let Some(key) = invalid_key {
-                return Err(MvccError::NotARevision(key));
+            let end = Revision::new(at.saturating_add(1), 0);
+            let survives = |at: RevisionKey| {
+                at.revision.main > compacted || survivors.as_ref().is_none_or(|kept| kept.contains(at.revision))
+            };
+            if reads_values {
+                hasher.add_values(&view, end, survives)?;
+            } else {
+                hasher.add_sums(&view, end, survives)?;
             }
             return Ok(HashKv {
                 hash: hasher.value(),

@@ -292,7 +292,12 @@ impl Store {
 
     /// Computes HashKV. Revision 0 means the current one.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, MvccError> {
-        self.inner.core.load().hash_kv(revision)
+        self.inner.core.load().hash_kv(revision, true)
+    }
+
+    /// HashKV at the current revision, from the checksums. It shows what was written, not whether the disk still has it.
+    pub fn hash_of_written(&self) -> Result<HashKv, MvccError> {
+        self.inner.core.load().hash_kv(0, false)
     }
 
     /// The stored hashes of finished compactions, newest first.

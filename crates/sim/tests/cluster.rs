@@ -441,7 +441,7 @@ fn watch_has_no_gap_during_snapshot_install() {
 #[test]
 fn leases_outlive_a_slow_catch_up() {
     holds_on_path(
-        66,
+        72,
         &of_members(3),
         "a leader with leases waited for its quorum for longer than a TTL",
     );

@@ -188,7 +188,7 @@ impl Journal {
         }
         deleted.sort_unstable();
         let has_outlines = reader.has_outlines;
-        self.open = Some(Frames { file, end, has_outlines });
+        self.open = (!is_read_only).then_some(Frames { file, end, has_outlines });
         let sums = Sums {
             table: Table::default().changed(&added, &deleted),
             small: last.small,

@@ -12,6 +12,8 @@ use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+
 use crate::{BackendError, Bucket, ReadView, RevisionKey};
 
 pub(crate) use file::{Journal, Sums};
@@ -57,6 +59,8 @@ pub(crate) struct Checks {
     pub header: fn(&[u8]) -> u32,
     pub name: fn(&[u8]) -> String,
     pub damage: Arc<OnceLock<String>>,
+    /// `None` during the scan at startup.
+    pub journal: Option<Arc<Mutex<Journal>>>,
 }
 
 pub(crate) fn record_sum(key: &[u8], value: &[u8]) -> u32 {
@@ -103,8 +107,16 @@ impl Entry {
 impl Checks {
     pub fn fail(&self, problem: impl ToString) -> BackendError {
         let problem = problem.to_string();
-        self.damage.get_or_init(|| problem.clone());
+        self.record(|| problem.clone());
         BackendError::Damaged(problem)
+    }
+
+    /// Whoever has found the damage may exit before the quarantine is recorded, so the next startup must find it too.
+    fn record(&self, problem: impl FnOnce() -> String) {
+        self.damage.get_or_init(|| {
+            self.journal.iter().for_each(|journal| journal.lock().require_scan());
+            problem()
+        });
     }
 
     /// As [`Checks::compare`] for a revision that must exist, but reads only its header.
@@ -139,7 +151,7 @@ impl Checks {
         let has_header = is_in_place && (self.header)(value) == entry.header;
         if has_header {
             // The error leaves it out, because a scan may have met a key that its client must not see.
-            self.damage.get_or_init(|| format!("{problem} ({})", (self.name)(value)));
+            self.record(|| format!("{problem} ({})", (self.name)(value)));
         }
         let error = self.fail(problem);
         if tolerates_values && has_header { Ok(()) } else { Err(error) }

@@ -106,6 +106,7 @@ impl Startup {
             header: self.journal.options.header,
             name: self.journal.options.name,
             damage: Arc::default(),
+            journal: None,
         }
     }
 
@@ -155,8 +156,11 @@ impl Startup {
         match rewrite {
             Some(rewrite) if rebuilt.is_some() => self.journal.rebuild(rewrite, &checks.sums, db),
             Some(rewrite) => self.journal.replace(rewrite, &checks.sums, db),
-            None if !self.is_read_only && self.used != Some(db.used_pages()) => self.journal.require_scan(),
+            None if self.used != Some(db.used_pages()) => self.journal.require_scan(),
             None => {}
+        }
+        if checks.damage.get().is_some() {
+            self.journal.require_scan();
         }
         let journal = Arc::new(Mutex::new(self.journal));
         Ok(Started {

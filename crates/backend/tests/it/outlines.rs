@@ -168,6 +168,29 @@ fn a_commit_that_meets_a_corrupt_leaf_makes_the_next_startup_scan() {
     assert!(matches!(open_from(&disk.kill(), 0), Err(BackendError::Open(_))));
 }
 
+#[test]
+fn a_read_that_meets_damage_makes_the_next_startup_scan() {
+    let disk = filled();
+    zero_leaf(&disk, 101);
+    let opened = open(&disk);
+    assert!(opened.backend.view().get_revision(at(101)).is_err());
+    assert!(matches!(open_from(&disk.kill(), 0), Err(BackendError::Open(_))));
+}
+
+/// A compaction of that leaf would free the pages after it.
+#[test]
+fn the_scrubber_finds_a_leaf_that_claims_too_many_pages() {
+    let disk = filled();
+    let bytes = disk.read_file(Path::new(DB)).unwrap();
+    let is_leaf = |id: &usize| bytes[id * PAGE..].starts_with(&[&(*id as u64).to_le_bytes()[..], &[2, 0]].concat());
+    let has_value = |id: &usize| bytes[id * PAGE..][..PAGE].windows(12).any(|text| text == b"value0000101");
+    for id in (2..bytes.len() / PAGE).filter(is_leaf).filter(has_value) {
+        disk.flip_bits(Path::new(DB), (id * PAGE + 12) as u64, 8);
+    }
+    let Opened { backend, .. } = open(&disk);
+    assert!(backend.is_unscanned() && backend.view().scrub(RevisionKey::default(), usize::MAX).is_err());
+}
+
 /// The fields of version 1.
 #[derive(Message)]
 struct Frame {

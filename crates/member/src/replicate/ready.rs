@@ -49,7 +49,7 @@ impl Replicator {
                     }
                 }
                 _ if message.r#type == Some(MessageType::MsgSnap as i32) => {
-                    self.retention.snapshots_in_flight += 1;
+                    self.retention.snapshot_begun(self.ticks);
                     effects.push(Effect::SendSnapshot(message));
                 }
                 _ => effects.send(message),

@@ -15,9 +15,12 @@ pub(super) struct Retention {
     catch_up_entries: u64,
     memory_bytes: u64,
     /// While snapshots are in flight, and for a while after, the Raft log is kept for their receivers to continue from.
-    pub snapshots_in_flight: u32,
+    snapshots_in_flight: u32,
+    sending_since_tick: u64,
+    /// The receivers have had as long to install their snapshots as those took to verify and send.
+    installed_by_tick: u64,
     keep_until_tick: u64,
-    /// Members that have received a snapshot, and still lack entries that have left memory.
+    /// Members that have received a snapshot, and are installing it or lack entries that have left memory.
     catching_up: BTreeSet<u64>,
     skipped_purges: u32,
     /// The bytes by which the WAL may still grow for them after [`MAX_SKIPPED_PURGES`]. Only a purge renews it.
@@ -32,12 +35,21 @@ impl Retention {
             catch_up_entries,
             memory_bytes: catch_up_bytes / MEMORY_SHARE,
             snapshots_in_flight: 0,
+            sending_since_tick: 0,
+            installed_by_tick: 0,
             keep_until_tick: 0,
             catching_up: BTreeSet::new(),
             skipped_purges: 0,
             allowance: None,
             reading: BTreeSet::new(),
         }
+    }
+
+    pub fn snapshot_begun(&mut self, tick: u64) {
+        if self.snapshots_in_flight == 0 {
+            self.sending_since_tick = tick;
+        }
+        self.snapshots_in_flight += 1;
     }
 
     /// Entries of up to a snapshot's size cost its receiver less than another snapshot.
@@ -47,7 +59,8 @@ impl Retention {
 
     pub fn appended(&mut self, entries: &[Entry]) {
         if let Some(allowance) = &mut self.allowance {
-            *allowance = allowance.saturating_sub(entries.iter().map(|entry| entry.data().len() as u64).sum());
+            *allowance =
+                allowance.saturating_sub(entries.iter().map(|entry| crate::admission::cost(entry.data().len())).sum());
         }
     }
 }
@@ -105,11 +118,12 @@ impl Replicator {
         }
     }
 
-    /// Installing a large snapshot takes longer than the grace period, and so do the entries that follow it.
+    /// Installing a large snapshot takes longer than the grace period, and so do the entries that follow it. During
+    /// the install, a member accepts entries until its backlog is full, so it only seems to have caught up.
     fn keep_log_for_catching_up(&mut self) {
         let evicted = self.node.storage().evicted().0;
         for (peer, progress) in self.node.progress() {
-            if progress.matched >= evicted {
+            if progress.matched >= evicted && self.ticks >= self.retention.installed_by_tick {
                 self.retention.catching_up.remove(&peer);
             } else if progress.recent_active && self.retention.catching_up.contains(&peer) {
                 self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
@@ -124,7 +138,11 @@ impl Replicator {
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
         self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
         self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
-        self.retention.catching_up.extend(received.then_some(member.0));
+        if received {
+            self.retention.catching_up.insert(member.0);
+            let installed_by = 2 * self.ticks - self.retention.sending_since_tick;
+            self.retention.installed_by_tick = self.retention.installed_by_tick.max(installed_by);
+        }
         self.node.report_snapshot(member.0, received);
     }
 

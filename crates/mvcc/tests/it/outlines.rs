@@ -92,7 +92,9 @@ fn a_store_is_the_same_from_outlines() {
             store.range(&all).unwrap().count
         };
         let counts = Vec::from_iter((150..=store.revision()).map(count));
-        (leases, space, counts, store.hash_kv(0).unwrap())
+        let hash = store.hash_kv(0).unwrap();
+        assert_eq!(store.hash_of_written().unwrap(), hash);
+        (leases, space, counts, hash)
     });
     assert!(!scanned.0.is_empty());
     assert_eq!(restored, scanned);

@@ -21,6 +21,8 @@ use crate::url::UrlPicker;
 
 /// A request that keeps failing for this long ends the transfer.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+/// In bytes per second. A peer that verifies the image more slowly is taken to hang.
+const MIN_VERIFY_RATE: u64 = 10 << 20;
 const CONTENT_TYPE: &str = "application/octet-stream";
 
 /// An image as numbered parts, none of them empty. `read` may block.
@@ -34,6 +36,7 @@ pub(crate) struct PartsSender<'s> {
     shared: &'s Arc<Shared>,
     urls: &'s UrlPicker,
     path: String,
+    size: u64,
 }
 
 fn client(shared: &Arc<Shared>) -> HttpClient {
@@ -42,9 +45,17 @@ fn client(shared: &Arc<Shared>) -> HttpClient {
     HttpClient::new(shared.clone(), Timeouts { dial, read, write })
 }
 
+fn refusal(reason: &[u8]) -> PostError {
+    io::Error::other(String::from_utf8_lossy(reason).trim_end()).into()
+}
+
+/// A proxy gives a server error while it cannot reach the peer.
+fn is_temporary(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
+}
+
 impl<'s> PartsSender<'s> {
-    /// `None` if the peer does not accept parts. If that is for a reason other than its version, it also rejects the
-    /// whole image, and names the reason then.
+    /// `None` if the peer does not know this request.
     pub async fn begin(
         (shared, urls): (&'s Arc<Shared>, &'s UrlPicker),
         message: &Message,
@@ -54,11 +65,21 @@ impl<'s> PartsSender<'s> {
         let mut request = post_request(shared, &url, PATH, CONTENT_TYPE, Body::full(encode_message(message)))?;
         request.headers_mut().insert(SIZE_HEADER, size.into());
         let (status, body) = client(shared).send(&url, request).await.inspect_err(|_| urls.mark_failed(&url))?;
+        if status == StatusCode::CONFLICT {
+            return Err(refusal(&body));
+        }
+        if is_temporary(status) {
+            urls.mark_failed(&url);
+            return Err(PostError::Status {
+                status,
+                url: url.to_string(),
+            });
+        }
         let token = std::str::from_utf8(&body).ok().and_then(|token| token.parse::<u64>().ok());
         let path = token
             .filter(|_| status == StatusCode::CREATED)
             .map(|token| format!("{PATH}/{token}"));
-        Ok(path.map(|path| PartsSender { shared, urls, path }))
+        Ok(path.map(|path| PartsSender { shared, urls, path, size }))
     }
 
     /// Returns the number of bytes sent, once the peer has passed the snapshot to Raft.
@@ -70,7 +91,13 @@ impl<'s> PartsSender<'s> {
         // This releases the image's pages while the peer verifies it.
         drop(parts);
         let mut client = client(self.shared);
-        while self.post(&mut client, Bytes::new()).await? == StatusCode::ACCEPTED {}
+        let timeout = self.shared.config.timing.snapshot_answer + Duration::from_secs(self.size / MIN_VERIFY_RATE);
+        let deadline = Instant::now() + timeout;
+        while self.post(&mut client, Bytes::new()).await? == StatusCode::ACCEPTED {
+            if Instant::now() >= deadline {
+                return Err(io::Error::other("the peer has not finished verifying the snapshot in time").into());
+            }
+        }
         Ok(<[u64; 4]>::from(sent).iter().sum())
     }
 
@@ -95,16 +122,13 @@ impl<'s> PartsSender<'s> {
             let request = post_request(self.shared, &url, &self.path, CONTENT_TYPE, Body::full(body.clone()))?;
             let error = match client.send(&url, request).await {
                 Ok((status @ (StatusCode::NO_CONTENT | StatusCode::ACCEPTED), _)) => return Ok(status),
-                Ok((StatusCode::CONFLICT, reason)) => {
-                    return Err(io::Error::other(String::from_utf8_lossy(&reason).trim_end()).into());
-                }
+                Ok((StatusCode::CONFLICT, reason)) => return Err(refusal(&reason)),
                 Ok((status, _)) => {
                     let error = PostError::Status {
                         status,
                         url: url.to_string(),
                     };
-                    // A proxy gives a server error while it cannot reach the peer.
-                    if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT {
+                    if !is_temporary(status) {
                         return Err(error);
                     }
                     error

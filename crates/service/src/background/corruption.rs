@@ -76,8 +76,9 @@ pub async fn check_before_start(
 ) -> Result<(), String> {
     let local = field("local-member-id", cluster.local_id().to_string());
     log::info("starting initial corruption check", &[local.clone(), field("timeout", timeout)]);
+    // Startup has verified the database against its checksums, or the scrubber is about to.
     let local_hash = store
-        .hash_kv(0)
+        .hash_of_written()
         .map_err(|error| format!("{} failed to fetch hash ({error})", cluster.local_id()))?;
     let responses = fetch_peer_hashes(peers, cluster, local_hash.revision, timeout, true).await;
     let mut differ = false;

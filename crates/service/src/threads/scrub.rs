@@ -15,6 +15,7 @@ use crate::queues::spawn;
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// On a slow or busy host, it pauses this many times as long as a step took.
 const PAUSE_FACTOR: u32 = 9;
+const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
 /// `interval` is the pause before each pass. If startup did not scan the database, one pass begins at once, even without
 /// an interval, and takes half of the time: it also fills the page cache. The thread exits when the sender is dropped.
@@ -39,7 +40,11 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
                     }
                 }
                 Progress::Unreadable(reason) => {
-                    log::warn("failed to verify the stored data", &[log::error_field(&reason)])
+                    log::warn("failed to verify the stored data", &[log::error_field(&reason)]);
+                    if first_pass.is_some() {
+                        pause = FIRST_PASS_RETRY;
+                        continue;
+                    }
                 }
                 Progress::Damaged(found) => node.quarantine(found),
             }

@@ -118,3 +118,32 @@ fn the_wal_is_kept_while_the_receiver_responds_and_is_behind() {
     cluster.partitioned[lagging] = true;
     assert!(purges_after(&mut cluster, leader, 3) > 0);
 }
+
+#[test]
+fn the_wal_is_kept_for_an_install_as_long_as_the_transfer_took() {
+    let (mut cluster, leader, lagging) = sending_snapshot(0);
+    assert_eq!(purges_after(&mut cluster, leader, 5), 0);
+    let peer = MemberId(lagging as u64 + 1);
+    cluster.step(leader, Input::SnapshotSent(peer, true));
+    let node = &cluster.members[leader].node;
+    let has_all = raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgAppResp as i32),
+        from: Some(peer.0),
+        to: Some(leader as u64 + 1),
+        term: cluster.wals[leader].last().unwrap().term,
+        index: Some(node.last_index()),
+        ..raftpb::Message::default()
+    };
+    // Without a heartbeat, the receiver cannot notice that it lacks the entries.
+    let mut tick = |intervals: u64| {
+        for _ in 0..cluster.members[leader].intervals.purge * intervals {
+            cluster.partitioned[lagging] = false;
+            cluster.step(leader, Input::FromPeer(Box::new(has_all.clone())));
+            cluster.partitioned[lagging] = true;
+            cluster.tick();
+        }
+        cluster.purges[leader]
+    };
+    assert_eq!(tick(5), 0);
+    assert!(tick(3) > 0);
+}
