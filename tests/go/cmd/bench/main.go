@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	etcdDir     = flag.String("go", "", "directory with etcd's binaries")
+	etcdDir     = flag.String("go", "", "directory with etcd's binaries; without it, only Quorate runs")
 	quorateDir  = flag.String("ours", "", "directory with Quorate's binaries")
 	wrapper     = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
 	rounds      = flag.Int("rounds", 5, "runs of each scenario on each side")
@@ -24,7 +24,7 @@ var (
 	overheadFor = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
 )
 
-const usage = `usage: bench -go DIR -ours DIR [FLAG...] SCENARIO[,OPTION...]...
+const usage = `usage: bench [-go DIR] -ours DIR [FLAG...] SCENARIO[,OPTION...]...
        bench -ours DIR -overhead DURATION [FLAG...]
 
 Scenarios, with their default options:
@@ -40,6 +40,8 @@ Scenarios, with their default options:
                                   compaction at this interval in seconds; needs root and cgroup v1
   replace,megabytes=10000,kilobytes=100,link=125,rate=50
                                   an empty member replaces one of three, over a link of so many MB/s, under updates
+  backup,megabytes=2000,kilobytes=100
+                                  the highest write rate of one member, the lag of its continuous backup, and restores
   etcdctl,calls=20                one etcdctl process per request
   growth/KIND,size=N,scale=1      the cost of one job of size times scale items; growth alone runs every kind
 
@@ -87,6 +89,7 @@ var scenarios = map[string]scenario{
 	"large": {large, map[string]string{
 		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "compact": "300", "seconds": "1800",
 	}},
+	"backup":  {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
 	"replace": {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
 	"etcdctl": {etcdctl, map[string]string{"calls": "20"}},
 }
@@ -152,8 +155,8 @@ func main() {
 		overhead(*overheadFor)
 		return
 	}
-	if *etcdDir == "" || *quorateDir == "" || flag.NArg() == 0 || *rounds < 1 {
-		refuse("-go, -ours, a scenario and at least one round are required")
+	if *quorateDir == "" || flag.NArg() == 0 || *rounds < 1 || *chartFile != "" && *etcdDir == "" {
+		refuse("-ours, a scenario and at least one round are required, and -go for a chart")
 	}
 	for _, argument := range expand(flag.Args()) {
 		parse(argument)
@@ -183,6 +186,9 @@ func compare(argument string) (rows []row) {
 	for round := range *rounds {
 		for turn := range 2 {
 			side := (round + turn) % 2
+			if side == 0 && *etcdDir == "" {
+				continue
+			}
 			for n, figure := range inNewDirectory(measure, run{binaries: []string{*etcdDir, *quorateDir}[side], options: options}) {
 				if n == len(rows) {
 					rows = append(rows, row{name: figure.name})

@@ -45,6 +45,10 @@ func number(value float64) string {
 
 func printRows(scenario string, rows []row) {
 	for _, r := range rows {
+		if len(r.values[0]) == 0 {
+			fmt.Printf("| `%s` | %s | | %s | | | |\n", scenario, r.name, number(median(r.values[1])))
+			continue
+		}
 		ratios := r.ratios()
 		fmt.Printf("| `%s` | %s | %s | %s | %.2f | %.2f | %.2f |\n", scenario, r.name,
 			number(median(r.values[0])), number(median(r.values[1])), median(ratios), slices.Min(ratios), slices.Max(ratios))
