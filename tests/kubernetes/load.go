@@ -33,15 +33,16 @@ func startLoad(c *cluster) *load {
 		objects := c.kube.Resource(kind).Namespace("default")
 		l.watches = append(l.watches, follow(objects, "load=yes", now(objects)))
 		for n := range 4 {
-			l.writers.Go(func() { l.count(ctx, objects, newObject(kind, fmt.Sprintf("load-%d", n), "load", "yes")) })
+			// Before the caller's first fault, which could leave the outcome unknown.
+			object, err := objects.Create(background, newObject(kind, fmt.Sprintf("load-%d", n), "load", "yes"), metav1.CreateOptions{})
+			must(err)
+			l.writers.Go(func() { l.count(ctx, objects, object) })
 		}
 	}
 	return l
 }
 
 func (l *load) count(ctx context.Context, objects dynamic.ResourceInterface, object *unstructured.Unstructured) {
-	object, err := objects.Create(background, object, metav1.CreateOptions{})
-	must(err)
 	for next := 1; ctx.Err() == nil; next++ {
 		started := time.Now()
 		setNumber(object, next)
