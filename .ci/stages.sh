@@ -378,9 +378,10 @@ stage_arm64() { timeout 1200 tests/packaging/arm64 "$bin" "$artifacts-arm64" "$a
 
 stage arm64-tests release idle "the core crates' unit tests for arm64, under emulation" "arm64-build" "" "$rust"
 stage_arm64_tests() {
+  # The skipped test reserves terabytes of address space, for which QEMU needs more memory than a machine has.
   CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu" \
-    filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world}
+    filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
 }
 
 for story in migrate35 migrate36 operate chart; do
