@@ -57,16 +57,28 @@ func StartEtcd(c *Config) (*Etcd, error) {
 	e.Server = e
 	e.command.Stdout, e.command.Stderr = os.Stdout, os.Stderr
 	e.command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := e.command.Start(); err != nil {
+	// The member reports its readiness as it does to systemd. Some tests allow its first response only 100 ms.
+	dir, err := os.MkdirTemp("", "notify")
+	if err != nil {
 		return nil, err
 	}
-	for until := time.Now().Add(time.Minute); time.Now().Before(until); time.Sleep(5 * time.Millisecond) {
-		if connection, err := net.Dial("tcp", c.ListenClientUrls[0].Host); err == nil {
-			return e, connection.Close()
+	defer os.RemoveAll(dir)
+	notices, err := net.ListenPacket("unixgram", dir+"/socket")
+	if err != nil {
+		return nil, err
+	}
+	defer notices.Close()
+	e.command.Env = append(os.Environ(), "NOTIFY_SOCKET="+dir+"/socket")
+	if err := errors.Join(notices.SetDeadline(time.Now().Add(time.Minute)), e.command.Start()); err != nil {
+		return nil, err
+	}
+	for notice := make([]byte, 1024); !strings.Contains(string(notice), "READY=1"); {
+		if _, _, err := notices.ReadFrom(notice); err != nil {
+			e.Close()
+			return nil, fmt.Errorf("the member is not ready: %w", err)
 		}
 	}
-	e.Close()
-	return nil, errors.New("no member listens")
+	return e, nil
 }
 
 func (e *Etcd) Close() {
