@@ -2,7 +2,10 @@
 //!
 //! It never touches the active segment. It passes each prepared segment to the WAL thread.
 
-use crossbeam_channel::Receiver;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use member::limits::PURGE_INTERVAL;
 use telemetry::log::{self, field};
 
 use super::Settings;
@@ -13,27 +16,80 @@ pub(super) enum Chore {
     Purge,
 }
 
+/// Deleting a segment delays the next sync of the WAL. Without pauses, those delays add up for waiting writes.
+const MAX_PURGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// A purge in progress, which deletes one segment at a time.
+struct Purge {
+    segments_left: usize,
+    pause: Duration,
+    next: Instant,
+}
+
+impl Purge {
+    fn begin(settings: &Settings) -> Purge {
+        let needed = settings
+            .backup
+            .as_ref()
+            .map_or(0, |hold| hold.segments(&settings.disk, &settings.wal_dir));
+        let keep = if settings.max_wals == 0 {
+            usize::MAX
+        } else {
+            settings.max_wals.max(needed)
+        };
+        let segments_left = segment_count(settings).saturating_sub(keep);
+        Purge {
+            segments_left,
+            pause: MAX_PURGE_PAUSE.min(PURGE_INTERVAL / 2 / (segments_left as u32).max(1)),
+            next: Instant::now(),
+        }
+    }
+
+    /// Returns the purge unless it has ended.
+    fn step(mut self, settings: &Settings) -> Option<Purge> {
+        // 0 keeps all.
+        let keep = if self.segments_left == 0 {
+            0
+        } else {
+            segment_count(settings).saturating_sub(1)
+        };
+        let purged = member::snapshot::purge(
+            &settings.disk,
+            &settings.wal_dir,
+            &settings.snap_dir,
+            keep,
+            settings.max_snapshots,
+        );
+        let purged = purged.inspect_err(warn).ok()?;
+        purged.iter().for_each(|file| log::info("purged", &[field("path", file)]));
+        (self.segments_left, self.next) = (self.segments_left.saturating_sub(1), Instant::now() + self.pause);
+        (self.segments_left > 0 && !purged.is_empty()).then_some(self)
+    }
+}
+
+fn warn(error: &impl ToString) {
+    log::warn("failed to purge old files", &[field("error", error.to_string())]);
+}
+
+fn segment_count(settings: &Settings) -> usize {
+    wal::segments(&settings.disk, &settings.wal_dir)
+        .inspect_err(warn)
+        .map_or(0, |names| names.len())
+}
+
 /// Runs chores until all senders are dropped.
 pub(super) fn chores(chores: &Receiver<Chore>, log: &Combiner<LogCommand>, settings: &Settings) {
-    while let Ok(chore) = chores.recv() {
+    let mut purge: Option<Purge> = None;
+    loop {
+        let chore = match &purge {
+            Some(purge) => chores.recv_deadline(purge.next),
+            None => chores.recv().map_err(RecvTimeoutError::from),
+        };
         match chore {
-            Chore::PrepareSegment(job) => log.send(LogCommand::Prepared(job.run(&settings.disk))),
-            Chore::Purge => {
-                let needed = settings
-                    .backup
-                    .as_ref()
-                    .map_or(0, |hold| hold.segments(&settings.disk, &settings.wal_dir));
-                let wals = if settings.max_wals == 0 { 0 } else { settings.max_wals.max(needed) };
-                let snapshots = settings.max_snapshots;
-                match member::snapshot::purge(&settings.disk, &settings.wal_dir, &settings.snap_dir, wals, snapshots) {
-                    Ok(purged) => {
-                        for file in purged {
-                            log::info("purged", &[field("path", file)]);
-                        }
-                    }
-                    Err(error) => log::warn("failed to purge old files", &[field("error", error.to_string())]),
-                }
-            }
+            Ok(Chore::PrepareSegment(job)) => log.send(LogCommand::Prepared(job.run(&settings.disk))),
+            Ok(Chore::Purge) => purge = Some(Purge::begin(settings)),
+            Err(RecvTimeoutError::Timeout) => purge = purge.and_then(|purge| purge.step(settings)),
+            Err(RecvTimeoutError::Disconnected) => return,
         }
     }
 }
