@@ -134,9 +134,7 @@ impl Node {
             return;
         }
         let target = if self.steps_aside() {
-            let (sender, successor) = oneshot::channel();
-            self.raft.execute(RaftCommand::Successor(sender));
-            successor.await.ok().flatten()
+            self.find_successor().await
         } else {
             self.with_guards(|guards| guards.successor())
         };
@@ -154,6 +152,20 @@ impl Node {
                     field("transferee-member-id", target.to_string()),
                 ],
             );
+        }
+    }
+
+    /// Shortly after an election, a voter qualifies only by having all committed entries, which a new one briefly ends.
+    async fn find_successor(&self) -> Option<MemberId> {
+        let deadline = Instant::now() + self.limits.election / 5;
+        loop {
+            let (sender, successor) = oneshot::channel();
+            self.raft.execute(RaftCommand::Successor(sender));
+            let successor = successor.await.ok()?;
+            if successor.is_some() || !self.has_other_voters() || time_left(deadline).is_none() {
+                return successor;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
