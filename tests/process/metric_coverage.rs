@@ -435,10 +435,11 @@ async fn exercise_failures(cluster: &mut ScrapedCluster) {
     let started = Instant::now();
     while !cluster.seen_nonzero.contains("etcd_network_snapshot_send_failures") {
         assert!(started.elapsed() < WAIT_TIMEOUT, "no snapshot failed:\n{}", cluster.log(leader));
-        fall_behind(cluster, victim, leader, |values| {
-            values.contains_key("etcd_network_snapshot_send_inflights_total")
-        })
-        .await;
+        // The leader tries to resume a transfer until the victim's next process responds, so that must not be killed too.
+        let is_sending =
+            |values: &BTreeMap<String, f64>| values.contains_key("etcd_network_snapshot_send_inflights_total");
+        let was_sending = is_sending(&cluster.scrape(leader));
+        fall_behind(cluster, victim, leader, |values| !was_sending && is_sending(values)).await;
     }
     for index in &others {
         cluster.members[*index].take().expect("the member is running").kill();

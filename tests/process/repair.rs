@@ -280,11 +280,29 @@ async fn a_large_database_is_verified_after_startup() {
     let record = cluster.specs[0].data.join("member/quarantine");
     until(async || ensure(record.exists(), "no record"), || cluster.log(0)).await;
     assert_eq!(cluster.log(0).matches(UNSCANNED).count(), 2);
+    assert!(cluster.log(0).contains(r#"(key \"setting\")"#), "{}", cluster.log(0));
 
     stop(&mut cluster, 0);
     cluster.restart(0);
+    assert_eq!(cluster.get(0, "other", false).await.as_deref(), Some("intact"));
     assert!(read_setting(&cluster, 0).await.unwrap_err().contains(DATA_LOSS));
     assert_eq!(cluster.log(0).matches(UNSCANNED).count(), 2, "a quarantined member scans");
+}
+
+#[tokio::test]
+async fn a_physical_compaction_fails_at_a_corrupt_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = lone_member(dir.path());
+    cluster.put(0, "replicas=3", &" ".repeat(9000)).await;
+    let defragment = pb::DefragmentRequest::default();
+    let _: pb::DefragmentResponse = cluster.call(0, "/etcdserverpb.Maintenance/Defragment", &defragment).await;
+    damage(&cluster.specs[0]).await;
+    cluster.put(0, "replicas=3", "overwritten").await;
+    let revision = cluster.status(0).await.header.unwrap().revision;
+    let compaction = pb::CompactionRequest { revision, physical: true };
+    let compacted: Result<pb::CompactionResponse, _> =
+        cluster.try_call(0, "/etcdserverpb.KV/Compact", &compaction).await;
+    assert!(compacted.unwrap_err().contains("do not restart"));
 }
 
 #[tokio::test]

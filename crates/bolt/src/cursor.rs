@@ -26,6 +26,8 @@ pub struct Cursor<'t> {
     direction: Direction,
     /// Pages entered since the last seek or change of direction.
     entered: u64,
+    /// Readahead starts at this value of `entered`.
+    read_ahead_from: u64,
     at_bucket: bool,
 }
 
@@ -36,6 +38,7 @@ impl<'t> Cursor<'t> {
             stack: Vec::with_capacity(6),
             direction: Direction::Forward,
             entered: 0,
+            read_ahead_from: READAHEAD_AFTER_PAGES,
             at_bucket: false,
         }
     }
@@ -113,7 +116,7 @@ impl<'t> Cursor<'t> {
 
     /// Starts readahead at once. For a long scan that is made in short steps, each with its own cursor.
     pub fn begin_read_ahead(&mut self) {
-        self.entered = READAHEAD_AFTER_PAGES;
+        self.read_ahead_from = 0;
         for (branch, index) in self.stack.iter().filter(|(node, _)| !node.is_leaf).rev().take(2) {
             self.bucket.version.read_ahead(branch, *index, true);
         }
@@ -171,7 +174,7 @@ impl<'t> Cursor<'t> {
         if self.stack.len() >= MAX_DEPTH || self.entered > version.meta.mark + MAX_DEPTH as u64 {
             return Err(version.cycle_fault(child, version.meta.mark));
         }
-        if self.entered >= READAHEAD_AFTER_PAGES && self.direction == Direction::Forward {
+        if self.entered >= self.read_ahead_from && self.direction == Direction::Forward {
             self.read_ahead();
         }
         let child = version.node(child)?;
@@ -182,7 +185,7 @@ impl<'t> Cursor<'t> {
     fn read_ahead(&self) {
         // The first call includes the parent branch, which prefetches the children of this branch and its next
         // siblings.
-        let is_first = self.entered == READAHEAD_AFTER_PAGES;
+        let is_first = self.entered == self.read_ahead_from;
         let levels = if is_first { 2 } else { 1 };
         for (branch, index) in &self.stack[self.stack.len().saturating_sub(levels)..] {
             self.bucket.version.read_ahead(branch, *index, is_first || *index == 0);

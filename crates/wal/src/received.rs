@@ -24,6 +24,7 @@ pub struct ReceivedDatabase {
 /// The sync interval. Flushing a large image all at once would stall other syncs on the disk, including the WAL syncs
 /// that clients wait for.
 const SYNC_BYTES: u64 = 8 << 20;
+const MIN_WRITEBACK_BYTES: usize = 1 << 20;
 
 impl ReceivedDatabase {
     /// Starts the image for the snapshot at `index`. `number` distinguishes concurrent transfers.
@@ -59,6 +60,10 @@ impl ReceivedDatabase {
     pub fn write_at(&mut self, part: &[u8], offset: u64) -> Result<(), SnapError> {
         if let Some(file) = &self.file {
             file.write_at(part, offset).at_snap("write to", &self.temporary)?;
+            if part.len() >= MIN_WRITEBACK_BYTES {
+                // The disk works on it while the next part is decompressed.
+                file.begin_sync(offset, part.len() as u64);
+            }
             self.len = self.len.max(offset + part.len() as u64);
             self.unsynced += part.len() as u64;
         }

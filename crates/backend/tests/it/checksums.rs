@@ -109,6 +109,11 @@ fn no_flipped_bit_is_read_as_data() {
 }
 
 #[test]
+fn a_small_database_passes_a_scrub() {
+    assert_eq!(open(&filled()).0.view().scrub(RevisionKey::default(), usize::MAX).unwrap(), None);
+}
+
+#[test]
 fn a_damaged_checksum_file_is_rebuilt() {
     let intact = filled();
     for offset in (0..intact.read_file(Path::new(SUMS)).unwrap().len() as u64).step_by(7) {

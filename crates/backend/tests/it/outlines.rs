@@ -181,14 +181,15 @@ fn a_read_that_meets_damage_makes_the_next_startup_scan() {
 #[test]
 fn the_scrubber_finds_a_leaf_that_claims_too_many_pages() {
     let disk = filled();
+    let scrub = |disk| open(disk).backend.view().scrub(RevisionKey::default(), usize::MAX);
+    assert!(scrub(&disk).is_ok());
     let bytes = disk.read_file(Path::new(DB)).unwrap();
     let is_leaf = |id: &usize| bytes[id * PAGE..].starts_with(&[&(*id as u64).to_le_bytes()[..], &[2, 0]].concat());
     let has_value = |id: &usize| bytes[id * PAGE..][..PAGE].windows(12).any(|text| text == b"value0000101");
     for id in (2..bytes.len() / PAGE).filter(is_leaf).filter(has_value) {
         disk.flip_bits(Path::new(DB), (id * PAGE + 12) as u64, 8);
     }
-    let Opened { backend, .. } = open(&disk);
-    assert!(backend.is_unscanned() && backend.view().scrub(RevisionKey::default(), usize::MAX).is_err());
+    assert!(scrub(&disk).unwrap_err().to_string().contains("overflow pages"));
 }
 
 /// The fields of version 1.

@@ -92,7 +92,11 @@ impl Scrub {
                     Ok(_) => Progress::Clean,
                     Err(error) => damaged(Evidence::Database, error),
                 }),
-                Err(error) => Err(damaged(Evidence::Database, error)),
+                // Unlike the error, the recorded damage names the key.
+                Err(error) => Err(damaged(
+                    Evidence::Database,
+                    member.backend.damage().unwrap_or_else(|| error.to_string()),
+                )),
             },
         }
     }

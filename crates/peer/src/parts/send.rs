@@ -21,6 +21,7 @@ use crate::url::UrlPicker;
 
 /// A request that keeps failing for this long ends the transfer.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// In bytes per second. A peer that verifies the image more slowly is taken to hang.
 const MIN_VERIFY_RATE: u64 = 10 << 20;
 const CONTENT_TYPE: &str = "application/octet-stream";
@@ -116,7 +117,7 @@ impl<'s> PartsSender<'s> {
 
     /// Repeats the request until the peer itself responds.
     async fn post(&self, client: &mut HttpClient, body: Bytes) -> Result<StatusCode, PostError> {
-        let mut first_failure = None;
+        let (mut first_failure, mut pause) = (None, self.shared.config.timing.redial);
         loop {
             let url = self.urls.pick();
             let request = post_request(self.shared, &url, &self.path, CONTENT_TYPE, Body::full(body.clone()))?;
@@ -142,7 +143,8 @@ impl<'s> PartsSender<'s> {
             let fields = [("error", Value::from(error.to_string()))];
             self.shared
                 .warn_rate_limited("failed to send a part of a database snapshot; retrying", &fields);
-            tokio::time::sleep(self.shared.config.timing.redial).await;
+            tokio::time::sleep(pause).await;
+            pause = MAX_PAUSE.min(2 * pause);
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Requests to the commit thread (commit, defragment), waiting for compactions, and stall detection for the database
 //! disk.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use api::{Error, Status};
+use api::{Code, Error, Status};
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -27,6 +28,8 @@ pub(crate) struct Committer {
     permits: Semaphore,
     /// The start of the write in progress, and the time that it may take.
     writing: Mutex<Option<(Instant, Duration)>>,
+    /// The revision of the last compaction that stopped at damage.
+    failed_compaction: AtomicI64,
 }
 
 impl Committer {
@@ -35,6 +38,7 @@ impl Committer {
             sender,
             permits: Semaphore::new(MAX_WAITING_REQUESTS),
             writing: Mutex::default(),
+            failed_compaction: AtomicI64::new(i64::MIN),
         }
     }
 
@@ -76,6 +80,11 @@ impl Node {
         self.compactions.send_modify(|unfinished| *unfinished -= count);
     }
 
+    /// Call it before [`Node::end_compactions`].
+    pub(crate) fn fail_compaction(&self, revision: i64) {
+        self.committer.failed_compaction.store(revision, Ordering::Release);
+    }
+
     pub(crate) fn is_compacting(&self) -> bool {
         *self.compactions.borrow() > 0
     }
@@ -87,9 +96,22 @@ impl Node {
 
     /// Waits, without a timeout, until the compaction to `revision` has finished and its deletes are committed.
     pub async fn compacted(&self, revision: i64) -> Result<(), Status> {
-        let is_done = |_: &usize| self.store().finished_compaction() >= Some(revision);
+        let is_done = || self.store().finished_compaction() >= Some(revision);
+        let has_failed = || self.committer.failed_compaction.load(Ordering::Acquire) >= revision;
         // Cannot fail: `self` owns the sender.
-        let _ = self.compactions.subscribe().wait_for(is_done).await;
+        let _ = self.compactions.subscribe().wait_for(|_| is_done() || has_failed()).await;
+        if !is_done() {
+            let problem = "the compaction stopped at corrupt data";
+            return Err(match self.has_other_voters() {
+                true => self.damage_error(problem),
+                false => Status::new(
+                    Code::DataLoss,
+                    format!(
+                        "etcdserver: {problem}; do not restart this member before you have copied its keys or have a backup"
+                    ),
+                ),
+            });
+        }
         self.commit().await
     }
 

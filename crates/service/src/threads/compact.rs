@@ -98,6 +98,7 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                 Ok(mvcc::Step::Done(hash)) => break hash,
                 Err(error) if error.is_damage() => {
                     log::error("failed to compact", &[field("error", error.to_string())]);
+                    node.fail_compaction(revision);
                     node.end_compactions(compaction.count);
                     continue 'jobs;
                 }
