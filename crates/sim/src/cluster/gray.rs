@@ -64,6 +64,11 @@ impl Options {
 }
 
 impl Cluster {
+    /// A member can be paused after a reply even in a run without other faults.
+    fn is_uniform(&self) -> bool {
+        self.options.is_uniform() && !self.hosts.iter().any(|host| host.was_paused)
+    }
+
     /// Breaks single links, or makes them lose large messages, for some seconds.
     pub(super) fn inject_gray_fault(&mut self) {
         if self.faults_ended_at.is_some() {
@@ -113,7 +118,7 @@ impl Cluster {
                     Verdict::Degraded(_) => "a member was degraded",
                     Verdict::Stalled(_) => "a member was stalled",
                 });
-                if verdict != Verdict::Fit && self.options.is_uniform() {
+                if verdict != Verdict::Fit && self.is_uniform() {
                     self.fail(format!("m{host} is {verdict:?}, although all members are alike"));
                 }
             }
@@ -134,7 +139,7 @@ impl Cluster {
             TransferCause::StalledDisk => "a leader with a stalled disk transferred leadership",
             TransferCause::Damaged => "a quarantined leader transferred leadership",
         });
-        if self.options.is_uniform() && !matches!(transfer.cause, TransferCause::Priority | TransferCause::Arbiter) {
+        if self.is_uniform() && !matches!(transfer.cause, TransferCause::Priority | TransferCause::Arbiter) {
             self.fail(format!("m{host} starts {transfer:?}, although all members are alike"));
         }
         let is_limited = !matches!(

@@ -36,6 +36,7 @@ pub struct Host {
     drift: i64,
     /// The member handles no event before this time.
     paused_until: Micros,
+    pub was_paused: bool,
     /// Whether the monotonic clock stops during the pause.
     clock_stopped: bool,
     pub slow_wal_until: Micros,
@@ -61,6 +62,7 @@ impl Host {
             clock_origin: 0,
             drift,
             paused_until: 0,
+            was_paused: false,
             clock_stopped: false,
             slow_wal_until: 0,
             slow_apply_until: 0,
@@ -105,6 +107,7 @@ impl Host {
 
     /// Pauses the member for `duration`. With `clock_stopped`, its monotonic clock pauses too.
     pub fn pause(&mut self, now: Micros, duration: Micros, clock_stopped: bool) {
+        self.was_paused = true;
         self.resume(now);
         self.paused_until = now + duration;
         self.clock_stopped = clock_stopped;

@@ -40,8 +40,16 @@ impl Cluster {
         if self.is_done(change) {
             self.change = None;
         } else {
-            self.request_change(change);
+            self.request_change(self.obstacle(change).map_or(change, Change::Remove));
         }
+    }
+
+    /// A late duplicate of an addition can take the URL that a member has left, and now returns to.
+    fn obstacle(&self, change: Change) -> Option<MemberId> {
+        let Change::Move(moved, host) = change else { return None };
+        let members = self.most_advanced()?.parts.cluster.members();
+        let has_url = |member: &&Member| member.id() != moved && member.peer_urls == self.hosts[host].config.peer_urls;
+        members.iter().find(has_url).map(Member::id)
     }
 
     fn is_done(&self, change: Change) -> bool {
