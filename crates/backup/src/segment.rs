@@ -135,7 +135,7 @@ fn compress(body: &[u8]) -> Option<Vec<u8>> {
             return None;
         }
     }
-    // Level 1 is twice as fast, which matters only under heavy writes.
+    // Level 1 gives up some size for speed, which matters only under heavy writes.
     let level = if body.len() >= HEAVY_BYTES { 1 } else { 2 };
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(level));
     let compressed = encoder

@@ -8,7 +8,7 @@ import (
 )
 
 // corpus imitates the text of pods: field names that repeat, names from a small vocabulary, and random identifiers. It compresses to
-// about a quarter, as real pods do, and is too long for a compressor to find one object in another.
+// about a fifth, and is too long for a compressor to find one object in another.
 var corpus = sync.OnceValue(func() string {
 	random := rand.New(rand.NewPCG(1, 2))
 	words := make([]string, 2000)
