@@ -157,6 +157,26 @@ impl ReadView {
         }
     }
 
+    /// As [`ReadView::scan`], but stops at the visitor's first error, and returns it.
+    pub fn try_scan<E: From<BackendError>>(
+        &self,
+        bucket: Bucket,
+        from: &[u8],
+        to: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut result = Ok(());
+        self.scan(bucket, from, to, &mut |key, value| {
+            result = visit(key, value);
+            if result.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        result
+    }
+
     /// `is_step`: a later scan continues this one.
     pub(crate) fn scan_keys(
         &self,

@@ -1,8 +1,6 @@
 //! HashKV: a checksum of the readable history up to a revision, which is equal on all members
 //! (`docs/internals/data-directory.md#hashes`).
 
-use std::ops::ControlFlow;
-
 use api::Revision;
 use backend::{Bucket, ReadView, RecordSum, RevisionKey};
 use parking_lot::Mutex;
@@ -66,20 +64,13 @@ impl<'k> Hasher<'k> {
         end: Revision,
         survives: impl Fn(RevisionKey) -> bool,
     ) -> Result<(), MvccError> {
-        let mut result = Ok(());
-        view.scan(Bucket::Key, &[], &end.to_key(), &mut |key, value| {
-            match RevisionKey::parse(key) {
-                Some(at) if survives(at) => self.add(at, key, value),
-                Some(_) => {}
-                None => result = Err(MvccError::NotARevision(key.to_vec())),
+        view.try_scan(Bucket::Key, &[], &end.to_key(), |key, value| {
+            let at = RevisionKey::parse(key).ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
+            if survives(at) {
+                self.add(at, key, value);
             }
-            if result.is_ok() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })?;
-        result
+            Ok(())
+        })
     }
 
     fn add_sums(

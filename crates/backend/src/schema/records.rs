@@ -1,7 +1,5 @@
 //! The `lease` and `alarm` buckets.
 
-use std::ops::ControlFlow;
-
 use api::LeaseId;
 use api::pb::etcdserverpb::AlarmMember;
 use api::pb::leasepb::Lease;
@@ -58,17 +56,7 @@ pub(super) fn collect<T>(
     bucket: Bucket,
     decode: impl Fn(&[u8], &[u8]) -> Result<T, BackendError>,
 ) -> Result<Vec<T>, BackendError> {
-    let mut found = Ok(Vec::new());
-    view.scan(bucket, &[], &[], &mut |key, value| match (decode(key, value), &mut found) {
-        (Ok(item), Ok(items)) => {
-            items.push(item);
-            ControlFlow::Continue(())
-        }
-        (Err(error), _) => {
-            found = Err(error);
-            ControlFlow::Break(())
-        }
-        (Ok(_), Err(_)) => ControlFlow::Break(()),
-    })?;
-    found
+    let mut found = Vec::new();
+    view.try_scan(bucket, &[], &[], |key, value| decode(key, value).map(|item| found.push(item)))?;
+    Ok(found)
 }

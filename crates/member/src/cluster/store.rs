@@ -1,7 +1,5 @@
 //! The membership in the database: buckets `members`, `members_removed`, `cluster`, and the storage version in `meta`.
 
-use std::ops::ControlFlow;
-
 use api::MemberId;
 use backend::schema::{self, StoredMember};
 use backend::{BackendError, Batch, Bucket, ReadView};
@@ -28,7 +26,7 @@ pub enum LoadError {
 /// The database cannot be read, or holds a value that is not in etcd's format.
 pub fn load(view: &ReadView) -> Result<State, LoadError> {
     let mut state = State::default();
-    for_each_entry(view, Bucket::Members, |key, value| {
+    view.try_scan(Bucket::Members, b"", b"", |key, value| {
         let member = Member::from(StoredMember::decode(key, value)?);
         if schema::decode_member_id(Bucket::Members, key)? != member.id() {
             return Err(malformed("members", key, format!("holds member {:x}", member.id)));
@@ -36,7 +34,7 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
         state.members.insert(member.id, member);
         Ok(())
     })?;
-    for_each_entry(view, Bucket::MembersRemoved, |key, _| {
+    view.try_scan::<LoadError>(Bucket::MembersRemoved, b"", b"", |key, _| {
         state.removed.insert(schema::decode_member_id(Bucket::MembersRemoved, key)?.0);
         Ok(())
     })?;
@@ -61,23 +59,6 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
 /// The storage version of a database; `None` if it cannot be detected yet.
 pub(crate) fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
     Ok(schema::detect(view)?.map(|found| Version::new(found.major, found.minor, 0)))
-}
-
-fn for_each_entry(
-    view: &ReadView,
-    bucket: Bucket,
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), LoadError>,
-) -> Result<(), LoadError> {
-    let mut result = Ok(());
-    view.scan(bucket, b"", b"", &mut |key, value| {
-        result = visit(key, value);
-        if result.is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    })?;
-    result
 }
 
 fn malformed(bucket: &'static str, key: &[u8], problem: String) -> LoadError {
