@@ -1,14 +1,17 @@
 //! Sends a lease request to the leader as a note, over the Raft transport (`docs/internals/peer-protocol.md#notes`).
 //!
-//! Raft needs only one of two members to open connections, and replaces silent ones quickly. A request that gets no
-//! prompt response over its own connection is therefore repeated this way. Renewing a lease twice is harmless.
+//! Raft's streams are always open, need only one of two members to open connections, and are replaced quickly if they
+//! fall silent. Batches of renewals therefore go this way first, and other requests if their own connection gives no
+//! prompt response. Renewing a lease twice is harmless.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use api::{MemberId, Term};
 use bytes::{Buf, BufMut, Bytes};
 use http::{HeaderMap, StatusCode};
+use member::replicate::Witness;
 use net::fetch::{Call, CallError, FullResponse};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -39,15 +42,38 @@ pub(crate) struct Relay {
 /// A relayed request, as the leader receives it.
 pub(crate) struct Request {
     id: u64,
-    pub path: &'static str,
-    pub body: Bytes,
+    path: &'static str,
+    /// The term in which the sender is a [`Witness`], or 0.
+    term: u64,
+    body: Bytes,
 }
 
 impl Request {
     /// Decodes a [`REQUEST`] note after its first byte.
     pub(crate) fn decode(mut note: Bytes) -> Option<Request> {
         let (id, path) = (note.try_get_u64().ok()?, *PATHS.get(usize::from(note.try_get_u8().ok()?))?);
-        Some(Request { id, path, body: note })
+        let term = note.try_get_u64().ok()?;
+        Some(Request {
+            id,
+            path,
+            term,
+            body: note,
+        })
+    }
+
+    /// The request that `from` would have sent over a connection.
+    pub(crate) fn to_http(&self, from: MemberId) -> Option<http::Request<Bytes>> {
+        let mut request = http::Request::post(self.path).body(self.body.clone()).ok()?;
+        if self.term != 0 {
+            renewals::set_witness(
+                request.headers_mut(),
+                Witness {
+                    member: from,
+                    term: Term(self.term),
+                },
+            );
+        }
+        Some(request)
     }
 
     pub(crate) fn response(&self, status: StatusCode, body: &[u8]) -> Bytes {
@@ -92,6 +118,7 @@ impl Relay {
             note.put_u64(*next_id);
         }
         note.put_u8(PATHS.iter().position(|path| *path == call.path)? as u8);
+        note.put_u64(renewals::witness(&call.headers).map_or(0, |witness| witness.term.0));
         note.put_slice(&call.body);
         if !send(url, note.into()) {
             return None;
@@ -101,8 +128,7 @@ impl Relay {
 }
 
 impl Peers {
-    /// Sends a lease request over its own connection, and also as a note if that fails or takes a quarter of an election
-    /// timeout.
+    /// Sends a lease request one way, and also the other way if that fails or takes a quarter of an election timeout.
     pub(super) async fn request_or_relay(
         &self,
         url: &str,
@@ -110,8 +136,16 @@ impl Peers {
         timeout: Duration,
     ) -> Result<FullResponse, CallError> {
         let mut direct = std::pin::pin!(self.request(url, call, timeout));
-        let delay = self.relay.sender.get().map_or(timeout, |(_, election)| *election / 4);
+        let mut delay = self.relay.sender.get().map_or(timeout, |(_, election)| *election / 4);
         let mut relayed = std::pin::pin!(self.relay.call(url, call));
+        // The other responses can be large enough to hold up heartbeats, or wait for the applier.
+        if call.path == renewals::PATH {
+            match tokio::time::timeout(delay, &mut relayed).await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => return direct.await,
+                Err(_) => delay = Duration::ZERO,
+            }
+        }
         let direct = match tokio::time::timeout(delay, &mut direct).await {
             Ok(result) => result,
             Err(_) => tokio::select! {

@@ -29,7 +29,7 @@ const MAX_BATCH_SIZE: usize = 4096;
 const WITNESS: &str = "quorate-witness";
 /// The next call begins after this time, even if the last has no response yet.
 const CALL_GAP: Duration = Duration::from_millis(2);
-/// For each leader. Every call needs a connection.
+/// For each leader. A call may need a connection.
 const MAX_CALLS: usize = 32;
 /// Calls that hang block all renewals, so they time out after a quarter of the request's timeout.
 const CALL_TIMEOUT_DIVISOR: u32 = 4;
@@ -132,8 +132,8 @@ impl Peers {
         let shared = renewals[0]
             .witness
             .filter(|first| renewals.iter().all(|other| other.witness == Some(*first)));
-        if let Some(value) = shared.and_then(witness_header) {
-            call.headers.insert(WITNESS, value);
+        if let Some(witness) = shared {
+            set_witness(&mut call.headers, witness);
         }
         let failed = |reason: String| vec![Forwarded::Failed(reason); renewals.len()];
         let results = match self.request_or_relay(url, &call, timeout).await {
@@ -167,11 +167,13 @@ impl Peers {
     }
 }
 
-fn witness_header(Witness { member, term }: Witness) -> Option<HeaderValue> {
-    HeaderValue::try_from(format!("{:x} {:x}", member.0, term.0)).ok()
+pub(super) fn set_witness(headers: &mut HeaderMap, Witness { member, term }: Witness) {
+    if let Ok(value) = HeaderValue::try_from(format!("{:x} {:x}", member.0, term.0)) {
+        headers.insert(WITNESS, value);
+    }
 }
 
-/// `None` for a request from an earlier release, and for a relayed one.
+/// `None` for a request from an earlier release.
 pub(crate) fn witness(headers: &HeaderMap) -> Option<Witness> {
     let (member, term) = headers.get(WITNESS)?.to_str().ok()?.split_once(' ')?;
     Some(Witness {

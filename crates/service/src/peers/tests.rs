@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use ::member::cluster::Member;
 use ::member::lessor::LeaseError;
+use ::member::replicate::Witness;
 use api::pb::etcdserverpb as pb;
-use api::{ClusterId, LeaseId, MemberId};
+use api::{ClusterId, LeaseId, MemberId, Term};
 use bytes::Bytes;
 use gateway::{BoxFuture, Versions};
 use http::{HeaderValue, StatusCode};
@@ -19,9 +20,13 @@ use net::fetch::{Call, Client, FullResponse};
 use net::tls::{TlsSettings, Trust};
 
 use super::*;
-use crate::peer_client::renewals;
+use crate::peer_client::{relay, renewals};
 
 const TIMEOUT: Duration = Duration::from_secs(100);
+const WITNESS: Witness = Witness {
+    member: MemberId(7),
+    term: Term(3),
+};
 
 /// A member with canned responses.
 #[derive(Default)]
@@ -297,6 +302,47 @@ async fn renewals_are_batched() {
 #[tokio::test]
 async fn renewals_are_sent_singly_to_an_etcd_leader() {
     assert_eq!(calls_for_renewals(20, true).await, 1 + 2 * 21, "a batch is tried only once");
+}
+
+/// A client whose notes go to `leader`, which returns its response, if any.
+fn peers_with_notes(election: Duration, leader: fn(relay::Request) -> Option<Bytes>) -> Peers {
+    let peers = peers();
+    let own = Arc::downgrade(&peers.relay);
+    let send = move |_: &str, note: Bytes| {
+        if let Some(response) = leader(relay::Request::decode(note.slice(1..)).unwrap()) {
+            own.upgrade().unwrap().receive(response.slice(1..));
+        }
+        true
+    };
+    peers.relay.connect(election, 0, Box::new(send));
+    peers
+}
+
+/// Keep-alives are often rarer than the idle timeout of a connection, and a new one costs two round trips.
+#[tokio::test]
+async fn a_renewal_needs_no_connection_and_names_its_term() {
+    let (url, connections) = serve(FakeMember::default()).await;
+    let peers = peers_with_notes(TIMEOUT, |request| {
+        let call = request.to_http(MemberId(7)).unwrap();
+        assert_eq!(renewals::witness(call.headers()), Some(WITNESS));
+        Some(request.response(StatusCode::OK, &renewals::encode([60].into_iter())))
+    });
+    assert_eq!(peers.renew_as(Some(WITNESS), &url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
+    assert_eq!(connections.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn a_renewal_whose_note_is_lost_uses_a_connection() {
+    let fake = FakeMember {
+        leases: BTreeMap::from([(5, 60)]),
+        ..FakeMember::default()
+    };
+    let (url, _) = serve(fake).await;
+    let peers = peers_with_notes(Duration::from_millis(10), |request| {
+        assert_eq!(renewals::witness(request.to_http(MemberId(7)).unwrap().headers()), None);
+        None
+    });
+    assert_eq!(peers.renew(&url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
 }
 
 /// Each renewal to an etcd leader is one call, and a new connection costs more than ten calls.

@@ -59,7 +59,7 @@ pub(super) fn receive(node: &Arc<Node>, from: MemberId, mut note: Bytes) {
 
 async fn serve(node: Arc<Node>, from: MemberId, request: Request) -> Option<bool> {
     let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
-    let call = http::Request::post(request.path).body(Body::full(request.body.clone())).ok()?;
+    let call = request.to_http(from)?.map(Body::full);
     let (head, body) = endpoints.handle(call).await.into_parts();
     let body = body.collect(MAX_RESPONSE_BYTES).await.ok()?;
     Some(node.transport()?.send_note(from, request.response(head.status, &body)))
