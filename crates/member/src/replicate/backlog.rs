@@ -23,6 +23,8 @@ struct Unapplied {
 pub(super) struct Backlog {
     entries: VecDeque<Unapplied>,
     bytes: u64,
+    /// How many of the entries [change rules](Summary::changes_rules).
+    rule_changes: usize,
     progress: Arc<Progress>,
     pub window: Window,
 }
@@ -44,12 +46,17 @@ impl Backlog {
         self.bytes
     }
 
+    pub fn changes_rules(&self) -> bool {
+        self.rule_changes > 0
+    }
+
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         self.truncate(first.index());
         for entry in entries {
             let (index, cost, summary) = (entry.index(), cost(entry.data().len()), summary_of(entry));
             self.bytes += cost;
+            self.rule_changes += usize::from(summary.changes_rules());
             self.window.logged(ProposalId(summary.id));
             if let Some(lease) = summary.lease {
                 *self.progress.lease_changes.lock().entry(lease).or_default() += 1;
@@ -89,6 +96,7 @@ impl Backlog {
 
     fn forget(&mut self, entry: &Unapplied) {
         self.bytes -= entry.cost;
+        self.rule_changes -= usize::from(entry.summary.changes_rules());
         let Some(lease) = entry.summary.lease else { return };
         let mut changes = self.progress.lease_changes.lock();
         if let Some(count @ 2..) = changes.remove(&lease) {

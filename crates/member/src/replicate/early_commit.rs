@@ -5,10 +5,12 @@
 //!
 //! - A leader announces only what it has synced, only to a voter that forms a quorum with it, and never while its Raft
 //!   log holds an unapplied membership change.
+//! - Nor does it announce while another voter lacks support, or while a change of permissions, alarms or versions is
+//!   unapplied. Requests that need no read index would otherwise miss what a follower has just acknowledged.
 //! - A follower commits only an entry of the leader's term that is announced, and that it has synced too.
 //! - Every read index covers all that was announced when its request reached the leader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api::pb::raftpb::{Message, MessageType};
 use raft::Role;
@@ -35,6 +37,8 @@ struct Leading {
     announced: u64,
     /// The followers that commit early, and the index that each was told.
     followers: BTreeMap<u64, u64>,
+    /// The members whose last heartbeat response lacked the declaration.
+    unsupporting: BTreeSet<u64>,
     /// Read index requests that wait until the index with them is committed here.
     waiting: VecDeque<(u64, Message)>,
     /// This step handles a follower's acknowledgement.
@@ -58,8 +62,12 @@ impl EarlyCommit {
             MessageType::MsgAppResp => leading.is_acknowledged = !message.reject(),
             MessageType::MsgHeartbeatResp if self.is_enabled && message.reject_hint() & COMMITS_EARLY != 0 => {
                 leading.followers.entry(message.from()).or_default();
+                leading.unsupporting.remove(&message.from());
             }
-            MessageType::MsgHeartbeatResp => drop(leading.followers.remove(&message.from())),
+            MessageType::MsgHeartbeatResp => {
+                leading.followers.remove(&message.from());
+                leading.unsupporting.insert(message.from());
+            }
             _ => {}
         }
     }
@@ -122,6 +130,13 @@ impl Replicator {
             return;
         }
         let leading = &mut self.early.leading;
+        let is_mixed = self
+            .node
+            .progress()
+            .any(|(id, progress)| !progress.is_learner && leading.unsupporting.contains(&id));
+        if is_mixed || self.backlog.changes_rules() {
+            return;
+        }
         for (id, progress) in self.node.progress() {
             let Some(told) = leading.followers.get_mut(&id).filter(|told| **told < synced) else {
                 continue;

@@ -90,6 +90,17 @@ pub(crate) struct Summary {
     pub lease: Option<i64>,
 }
 
+impl Summary {
+    /// Whether it may change which requests a member admits: all but those on keys and leases may.
+    pub fn changes_rules(&self) -> bool {
+        use Body::{Compaction, DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Range, Txn};
+        !matches!(
+            self.body,
+            None | Some(Range | Put | DeleteRange | Txn | Compaction | LeaseGrant | LeaseRevoke | LeaseCheckpoint)
+        )
+    }
+}
+
 /// Reads a normal entry without decoding keys or values. `None` if it is malformed, which the applier reports.
 pub(crate) fn summarize(data: Bytes) -> Option<Summary> {
     let fields = Fields::read(data).ok()?;

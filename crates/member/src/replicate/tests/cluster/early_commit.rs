@@ -1,5 +1,7 @@
 //! Early commits, and renewals that a follower confirms.
 
+use api::Body;
+
 use super::*;
 use crate::replicate::Witness;
 
@@ -21,15 +23,20 @@ fn write_unacknowledged(cluster: &mut TestCluster, leader: usize) {
     cluster.step(leader, propose(0..1));
 }
 
+/// Rolls a member back to a release without early commits, which the leader learns with the next heartbeat.
+fn roll_back(cluster: &mut TestCluster, member: usize) {
+    cluster.members[member].early = Default::default();
+}
+
 fn counts(cluster: &TestCluster, members: [usize; 3]) -> [usize; 3] {
     members.map(|at| cluster.applied[at].len())
 }
 
 #[test]
-fn only_a_follower_that_forms_a_quorum_with_a_supporting_leader_commits_early() {
+fn only_three_voters_that_all_support_it_commit_early() {
     for (members, without, expected) in [
         (3, &[][..], [0, 1, 1]),
-        (3, &[1], [0, 0, 1]),
+        (3, &[1], [0, 0, 0]),
         (3, &[0], [0, 0, 0]),
         (4, &[], [0, 0, 0]),
         (5, &[], [0, 0, 0]),
@@ -62,6 +69,46 @@ fn nothing_commits_early_during_a_membership_change() {
     assert_eq!(cluster.members[one].commit, cluster.members[leader].commit);
 }
 
+/// A member checks these before the Raft log, so the leader would reject or admit a client's next request wrongly.
+#[test]
+fn a_change_of_permissions_or_alarms_does_not_commit_early() {
+    for (body, is_early) in [
+        (Body::Put, true),
+        (Body::AuthEnable, false),
+        (Body::Authenticate, false),
+        (Body::Alarm, false),
+    ] {
+        let (mut cluster, leader, [one, _]) = cluster_of(3, &[]);
+        let mut data = Vec::new();
+        prost::encoding::bytes::encode(body as u32, &Vec::new(), &mut data);
+        let proposal = Proposal {
+            id: ProposalId(9),
+            kind: EntryKind::Normal,
+            data: data.into(),
+            of_leader: false,
+        };
+        cluster.lost = Some((leader, MessageType::MsgAppResp));
+        cluster.step(leader, Input::Propose(vec![proposal]));
+        cluster.step(leader, propose(0..1));
+        assert_eq!(cluster.applied[one].len(), if is_early { 2 } else { 0 }, "{body:?}");
+
+        cluster.lost = None;
+        cluster.tick();
+        write_unacknowledged(&mut cluster, leader);
+        assert_eq!(cluster.applied[one].len(), 3, "{body:?}");
+    }
+}
+
+#[test]
+fn a_voter_that_is_down_does_not_prevent_early_commits() {
+    let (mut cluster, old, _) = cluster_of(3, &[]);
+    cluster.partitioned[old] = true;
+    let leader = cluster.elect();
+    cluster.tick();
+    write_unacknowledged(&mut cluster, leader);
+    assert_eq!(counts(&cluster, [leader, 3 - old - leader, old]), [0, 1, 0]);
+}
+
 #[test]
 fn an_announcement_replaces_the_commit_message() {
     let (mut cluster, leader, [one, other]) = cluster_of(3, &[]);
@@ -83,15 +130,22 @@ fn a_lost_announcement_is_repaired_by_the_next_heartbeat() {
 
 #[test]
 fn every_read_waits_for_a_write_that_a_follower_has_committed_early() {
-    for without in [&[][..], &[2]] {
-        let (mut cluster, leader, [one, other]) = cluster_of(3, without);
+    for is_rolled_back in [false, true] {
+        let (mut cluster, leader, [one, other]) = cluster_of(3, &[]);
+        if is_rolled_back {
+            roll_back(&mut cluster, other);
+        }
         cluster.stalled[other] = true;
         write_unacknowledged(&mut cluster, leader);
         let written = RaftIndex(cluster.members[one].commit);
         for at in [leader, one, other] {
             cluster.step(at, Input::Read(ReadContext(7)));
         }
-        assert_eq!([leader, one, other].map(|at| cluster.reads[at].len()), [0, 1, 0], "{without:?}");
+        assert_eq!(
+            [leader, one, other].map(|at| cluster.reads[at].len()),
+            [0, 1, 0],
+            "{is_rolled_back}"
+        );
         cluster.lost = None;
         cluster.tick();
         assert_eq!(cluster.reads[leader], [(written, 7)]);
@@ -101,7 +155,8 @@ fn every_read_waits_for_a_write_that_a_follower_has_committed_early() {
 
 #[test]
 fn a_member_without_support_gets_only_a_committed_read_index() {
-    let (mut cluster, leader, [_, other]) = cluster_of(3, &[2]);
+    let (mut cluster, leader, [_, other]) = cluster_of(3, &[]);
+    roll_back(&mut cluster, other);
     write_unacknowledged(&mut cluster, leader);
     cluster.sent.clear();
     cluster.step(other, Input::Read(ReadContext(7)));
