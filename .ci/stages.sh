@@ -279,7 +279,7 @@ stage bench default test "the benchmark's scenarios, briefly" "binaries tools go
 stage_bench() {
   # Both sides are ours: this checks results and leases, and compares no time.
   timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
-    kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 restart,megabytes=10 etcdctl,tls,calls=2 \
+    kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 latency restart,megabytes=10 etcdctl,tls,calls=2 \
     replace,megabytes=20 backup,megabytes=20 growth,scale=0.1,seconds=1,settle=1,events=2000
 }
 

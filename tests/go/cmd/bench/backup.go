@@ -50,6 +50,12 @@ func backup(r run) []figure {
 	tool("etcdctl", "--endpoints="+m.ClientURL, "snapshot", "save", "snapshot.db")
 	m.Stop()
 	figures = append(figures, figure{"restore of a snapshot (MB/s)", restore("snapshot.db")})
+	// The limit of any restore: it must read the file, write it and sync it.
+	figures = append(figures, figure{"plain copy of the snapshot (MB/s)", rate(func() {
+		copied := filepath.Join(c.dir, "copy.db")
+		defer os.Remove(copied)
+		must(exec.Command("dd", "if="+filepath.Join(c.dir, "snapshot.db"), "of="+copied, "bs=1M", "conv=fsync").Output())
+	})})
 	if isOurs {
 		figures = append(figures, figure{"longest lag of the backup (s)", slices.Max(lags)}, figure{"restore by replay (MB/s)", restore(target)})
 	}

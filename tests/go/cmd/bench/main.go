@@ -33,6 +33,7 @@ Scenarios, with their default options:
   leases,rate=1000,seconds=4      the highest rate of node Lease updates with a p99 under 50 ms, searched from this rate
                                   Both imitate Kubernetes 1.38; with minor=37, gets bypass the cache and watches want previous values
   small,seconds=3                 100 clients put and get 256 bytes
+  latency,rtt=20,seconds=1        single requests, with a round trip of so many milliseconds between members
   restart,megabytes=600           startup of one member after a clean stop
   crash,megabytes=600,disk=125    the same after SIGKILL, on a disk of so many MB/s; needs root and cgroup v1
   large,megabytes=15000,kilobytes=100,memory=2048,rate=250,compact=300,seconds=1800
@@ -84,6 +85,7 @@ var scenarios = map[string]scenario{
 	"kubernetes": {kubernetes, map[string]string{"rate": "600", "seconds": "18", "minor": "38"}},
 	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
 	"small":      {small, map[string]string{"seconds": "3"}},
+	"latency":    {latency, map[string]string{"rtt": "20", "seconds": "1"}},
 	"restart":    {restart, map[string]string{"megabytes": "600"}},
 	"crash":      {crash, map[string]string{"megabytes": "600", "disk": "125"}},
 	"large": {large, map[string]string{
