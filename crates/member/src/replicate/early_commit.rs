@@ -5,8 +5,8 @@
 //!
 //! - A leader announces only what it has synced, only to a voter that forms a quorum with it, and never while its Raft
 //!   log holds an unapplied membership change.
-//! - Nor does it announce while another voter lacks support, or while a change of permissions, alarms or versions is
-//!   unapplied. Requests that need no read index would otherwise miss what a follower has just acknowledged.
+//! - Nor does it announce while another voter lacks support, or while a compaction or a change of permissions, alarms
+//!   or versions is unapplied. Requests that need no read index would otherwise miss what a follower has just acknowledged.
 //! - A follower commits only an entry of the leader's term that is announced, and that it has synced too.
 //! - Every read index covers all that was announced when its request reached the leader.
 

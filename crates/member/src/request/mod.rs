@@ -91,12 +91,12 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Whether it may change which requests a member admits: all but those on keys and leases may.
+    /// Whether it may change how a member handles a request that takes no read index. Only those on keys and leases do not.
     pub fn changes_rules(&self) -> bool {
-        use Body::{Compaction, DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Range, Txn};
+        use Body::{DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Range, Txn};
         !matches!(
             self.body,
-            None | Some(Range | Put | DeleteRange | Txn | Compaction | LeaseGrant | LeaseRevoke | LeaseCheckpoint)
+            None | Some(Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | LeaseCheckpoint)
         )
     }
 }

@@ -77,6 +77,7 @@ fn a_change_of_permissions_or_alarms_does_not_commit_early() {
         (Body::AuthEnable, false),
         (Body::Authenticate, false),
         (Body::Alarm, false),
+        (Body::Compaction, false),
     ] {
         let (mut cluster, leader, [one, _]) = cluster_of(3, &[]);
         let mut data = Vec::new();
