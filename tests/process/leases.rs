@@ -6,13 +6,35 @@ use client::{Client, Options, Watch};
 
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
-use testkit::requests::http;
+use testkit::requests::{gofail, http};
+use testkit::wait::{ensure, until};
 
 fn client(spec: &MemberSpec) -> Client {
     Client::new(Options {
         endpoints: vec![format!("http://127.0.0.1:{}", spec.client_port).parse().unwrap()],
         ..Options::default()
     })
+}
+
+async fn add_user(client: &Client, name: &str) {
+    let request = pb::AuthUserAddRequest {
+        name: name.into(),
+        password: "word".into(),
+        ..Default::default()
+    };
+    client.user_add(&request).await.unwrap();
+}
+
+/// Leaves the client logged in as root.
+async fn enable_auth(client: &Client) {
+    add_user(client, "root").await;
+    let grant = pb::AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
+    client.user_grant_role(&grant).await.unwrap();
+    client.auth_enable(&pb::AuthEnableRequest {}).await.unwrap();
+    client.login("root", "word").await.unwrap();
 }
 
 fn raft_bytes_sent(spec: &MemberSpec) -> f64 {
@@ -65,23 +87,7 @@ async fn every_kind_of_stream_reauthenticates() {
         })
         .await
         .unwrap();
-    client
-        .user_add(&pb::AuthUserAddRequest {
-            name: "root".into(),
-            password: "word".into(),
-            ..Default::default()
-        })
-        .await
-        .unwrap();
-    client
-        .user_grant_role(&pb::AuthUserGrantRoleRequest {
-            user: "root".into(),
-            role: "root".into(),
-        })
-        .await
-        .unwrap();
-    client.auth_enable(&pb::AuthEnableRequest {}).await.unwrap();
-    client.login("root", "word").await.unwrap();
+    enable_auth(&client).await;
     let stale = || {
         client.set_token(Some("forgotten.1"));
         &client
@@ -99,4 +105,36 @@ async fn every_kind_of_stream_reauthenticates() {
         ..Default::default()
     };
     assert_eq!(Watch::new(stale(), watch).next().await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn time_to_live_hides_a_key_that_is_attached_after_the_permission_check() {
+    const FAILPOINT: &str = "/beforeLookupWhenLeaseTimeToLive";
+    let dir = tempfile::tempdir().unwrap();
+    let (spec, failpoints) = crate::disk::with_failpoints(dir.path());
+    let spec = spec.with(&["--bcrypt-cost=4"]);
+    let (member, root, reader) = (spec.start(), client(&spec), client(&spec));
+    root.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+    enable_auth(&root).await;
+    add_user(&root, "reader").await;
+    reader.login("reader", "word").await.unwrap();
+
+    gofail(&failpoints, "PUT", FAILPOINT, "1*sleep(1000)");
+    let attach = async {
+        let count = || http(&failpoints, &format!("GET {FAILPOINT}/count HTTP/1.1")).unwrap();
+        let is_reached = async || ensure(count().trim_end().ends_with('1'), "the failpoint is not reached");
+        until(is_reached, || member.log_text()).await;
+        let put = pb::PutRequest {
+            key: "secret".into(),
+            lease: 1,
+            ..Default::default()
+        };
+        root.put(&put).await.unwrap();
+    };
+    let request = pb::LeaseTimeToLiveRequest { id: 1, keys: true };
+    match tokio::join!(reader.lease_time_to_live(&request), attach).0 {
+        // The put was slower than the failpoint.
+        Ok(response) => assert!(response.keys.is_empty(), "{response:?}"),
+        Err(status) => assert_eq!(status.code, Code::PermissionDenied),
+    }
 }

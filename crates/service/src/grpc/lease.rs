@@ -121,8 +121,17 @@ pub async fn time_to_live(node: Arc<Node>, caller: Caller, message: Bytes) -> Re
         true => auth.check_lease_read(auth_info, node.lessor(), id),
         false => Ok(()),
     };
+    let read = || async {
+        let found = node.time_to_live(id, request.keys).await?;
+        // The check saw the keys before the read index, and only those that this member had applied.
+        if let Some(found) = found.as_ref().filter(|found| !found.keys.is_empty()) {
+            let auth_info = node.identify(&caller).await?;
+            found.keys.iter().try_for_each(|key| node.auth().check_read(&auth_info, key, b""))?;
+        }
+        Ok(found)
+    };
     node.require_user(&caller).await?;
-    let found = node.read_authorized(&caller, check, || node.time_to_live(id, request.keys)).await?;
+    let found = node.read_authorized(&caller, check, read).await?;
     let mut response = found.unwrap_or(pb::LeaseTimeToLiveResponse {
         id: request.id,
         ttl: -1,
