@@ -1,8 +1,8 @@
 //! Sends a lease request to the leader as a note, over the Raft transport (`docs/internals/peer-protocol.md#notes`).
 //!
 //! Raft's streams are always open, need only one of two members to open connections, and are replaced quickly if they
-//! fall silent. Batches of renewals therefore go this way first, and other requests if their own connection gives no
-//! prompt response. Renewing a lease twice is harmless.
+//! fall silent. A batch of renewals therefore goes this way first if no other request does, and any request if its own
+//! connection gives no prompt response. Renewing a lease twice is harmless.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -103,6 +103,10 @@ impl Relay {
         self.waiting.lock().1.remove(&id)?.send(response).ok()
     }
 
+    fn in_flight(&self) -> usize {
+        self.waiting.lock().1.values().filter(|sender| !sender.is_closed()).count()
+    }
+
     async fn call(&self, url: &str, call: &Call) -> Option<FullResponse> {
         let (send, election) = self.sender.get()?;
         let (sender, response) = oneshot::channel();
@@ -138,8 +142,9 @@ impl Peers {
         let mut direct = std::pin::pin!(self.request(url, call, timeout));
         let mut delay = self.relay.sender.get().map_or(timeout, |(_, election)| *election / 4);
         let mut relayed = std::pin::pin!(self.relay.call(url, call));
-        // The other responses can be large enough to hold up heartbeats, or wait for the applier.
-        if call.path == renewals::PATH {
+        // One at a time, so that batches crowd out neither Raft's messages nor the calls that have no other way. Batches
+        // that overlap keep their connections open. Other responses can be large, or wait for the applier.
+        if call.path == renewals::PATH && self.relay.in_flight() == 0 {
             match tokio::time::timeout(delay, &mut relayed).await {
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) => return direct.await,

@@ -345,6 +345,31 @@ async fn a_renewal_whose_note_is_lost_uses_a_connection() {
     assert_eq!(peers.renew(&url, LeaseId(5), TIMEOUT).await, Forwarded::Done(60));
 }
 
+#[tokio::test]
+async fn only_one_batch_at_a_time_prefers_a_note() {
+    static NOTES: AtomicUsize = AtomicUsize::new(0);
+    let fake = FakeMember {
+        leases: BTreeMap::from([(5, 60)]),
+        ..FakeMember::default()
+    };
+    let (url, _) = serve(fake).await;
+    let peers = peers_with_notes(10 * TIMEOUT, |_| {
+        NOTES.fetch_add(1, Ordering::SeqCst);
+        None
+    });
+    let second = async {
+        while NOTES.load(Ordering::SeqCst) == 0 {
+            tokio::task::yield_now().await;
+        }
+        peers.renew(&url, LeaseId(5), TIMEOUT).await
+    };
+    tokio::select! {
+        first = peers.renew(&url, LeaseId(5), TIMEOUT) => panic!("a lost note got {first:?}"),
+        second = second => assert_eq!(second, Forwarded::Done(60)),
+    }
+    assert_eq!(NOTES.load(Ordering::SeqCst), 1);
+}
+
 /// Each renewal to an etcd leader is one call, and a new connection costs more than ten calls.
 #[tokio::test]
 async fn concurrent_calls_reuse_their_connections() {
