@@ -331,7 +331,7 @@ fn read_from_removed_member_is_caught() {
 #[test]
 #[ignore = "long"]
 fn read_that_ignores_early_commits_is_caught() {
-    let failure = catch(InjectedBug::ReadIgnoresEarlyCommits, 1_000, Operations::None);
+    let failure = catch(InjectedBug::ReadIgnoresEarlyCommits, 200, Operations::None);
     assert!(is_stale_read(&failure), "{failure}");
 }
 

@@ -57,7 +57,7 @@ impl Options {
     /// Whether all members and links are alike, however slow or lossy.
     fn is_uniform(&self) -> bool {
         let restarts = self.upgrade_from.is_some() || self.operations != Operations::None;
-        let holds_appends = self.slow_catch_up || self.is_sparse;
+        let holds_appends = self.slow_catch_up || self.is_sparse || self.has_slow_acks;
         let delays = self.late_permille + self.long_delay_permille > 0 || holds_appends || self.loss_percent > 1;
         self.fault_every == 0 && !self.has_gray_faults && !self.has_damage && !restarts && !delays
     }

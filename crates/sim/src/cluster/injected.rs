@@ -246,7 +246,7 @@ impl InjectedBug {
         (
             "early-read",
             InjectedBug::ReadIgnoresEarlyCommits,
-            "a follower's read index ignores what another follower may have committed early",
+            "a read index ignores what a follower may have committed early",
         ),
     ];
 

@@ -115,6 +115,8 @@ pub struct Options {
     /// Per 1000 messages, how many are delayed for up to 8 s, past an election. The rate for forwarded proposals is ten
     /// times as high.
     pub long_delay_permille: u64,
+    /// Other messages overtake the responses to appends, so a leader commits long after a follower has.
+    pub has_slow_acks: bool,
     /// Each link preserves message order, as a stream does.
     pub in_order: bool,
     /// The latency of a WAL sync.
@@ -189,6 +191,7 @@ impl Options {
             late_permille: rng.pick(&[0, 0, 1, 10]),
             held_back: false,
             long_delay_permille: 0,
+            has_slow_acks: seed % 8 == 7,
             in_order: rng.one_in(3),
             log_delay: rng.pick(&[(50, 300), (200, 5_000), (1_000, 60_000)]),
             apply_delay: rng.pick(&[(10, 200), (100, 4_000), (1_000, 30_000)]),

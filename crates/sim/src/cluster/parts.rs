@@ -6,7 +6,7 @@ use super::policies::{FastFailover, Policies};
 use super::{Failure, run};
 
 /// The parts that can be disabled. The broadest come first, because [`shrink`] tries them in this order.
-pub const PARTS: [&str; 47] = [
+pub const PARTS: [&str; 48] = [
     "faults",
     "operations",
     "policies",
@@ -23,6 +23,7 @@ pub const PARTS: [&str; 47] = [
     "loss",
     "held-back",
     "long-delays",
+    "slow-acks",
     "late",
     "twice",
     "users",
@@ -72,6 +73,7 @@ impl Options {
             "loss" => self.loss_percent = 0,
             "held-back" => self.held_back = false,
             "long-delays" => self.long_delay_permille = 0,
+            "slow-acks" => self.has_slow_acks = false,
             "late" => self.late_permille = 0,
             "twice" => self.twice_percent = 0,
             "users" => self.user_percent = 0,

@@ -90,6 +90,10 @@ impl Cluster {
         if message.r#type() == raftpb::MessageType::MsgApp {
             stall += self.network.appends_held[to].saturating_sub(self.now);
         }
+        let is_ack = message.r#type() == raftpb::MessageType::MsgAppResp;
+        if is_ack && self.options.has_slow_acks && self.faults_ended_at.is_none() {
+            stall += self.rng.between(SECOND / 20, SECOND / 5);
+        }
         for at in arrivals {
             let copy = Box::new(message.clone());
             self.schedule(at - self.now + stall, Event::Message(host, to, copy));

@@ -83,6 +83,13 @@ impl Incarnation {
         } else if self.had_local_reads && self.parts.cluster.members().iter().any(|member| member.is_learner) {
             out.reached.push("a former only voter with a learner waited for a read index");
         }
+        // A leader that has applied all that it has committed then waits only for the confirmation.
+        let is_hasty = self.injected == Some(InjectedBug::ReadIgnoresEarlyCommits)
+            && self.handles.progress.applied() >= self.handles.progress.committed();
+        let input = match input {
+            Input::Read(context) if is_hasty => Input::Confirm(context, Vec::new()),
+            input => input,
+        };
         let skips = match self.injected {
             Some(InjectedBug::ReadOfTheDeposed) => self.leads(),
             Some(InjectedBug::ReadOfTheRemoved) => self.removed,
