@@ -418,7 +418,7 @@ fn empty_store_raises_no_false_corrupt_alarm() {
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(721, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(1060, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
@@ -429,19 +429,19 @@ fn unrevoked_expired_lease_is_not_reported_as_not_found() {
 
 #[test]
 fn overwritten_entries_stay_overwritten() {
-    holds_on_path(871, &of_members(3), "a member started with overwritten entries after its snapshot");
+    holds_on_path(69, &of_members(3), "a member started with overwritten entries after its snapshot");
 }
 
 #[test]
 fn watch_has_no_gap_during_snapshot_install() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
-    holds_on_path(13, &of_members(3), path);
+    holds_on_path(18, &of_members(3), path);
 }
 
 #[test]
 fn leases_outlive_a_slow_catch_up() {
     holds_on_path(
-        72,
+        66,
         &of_members(3),
         "a leader with leases waited for its quorum for longer than a TTL",
     );
