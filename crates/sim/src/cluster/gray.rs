@@ -146,17 +146,14 @@ impl Cluster {
             transfer.cause,
             TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged
         );
-        // The member counts the interval in ticks, of which the first may come early.
-        let interval = DELAYS.transfer_interval - Duration::from_micros(self.options.tick);
+        // The member counts the interval in ticks, of which one may come early. A drifting tick is rounded down.
+        let interval = DELAYS.transfer_interval - Duration::from_micros(self.options.tick + 1_000);
         let Some(leader) = self.hosts[host].incarnation.as_mut().filter(|_| is_limited) else {
             return;
         };
-        if leader
-            .transferred_at
-            .replace(leader.now)
-            .is_some_and(|at| leader.now < at + interval)
-        {
-            self.fail(format!("m{host} starts {transfer:?} too soon after its last transfer"));
+        let elapsed = leader.transferred_at.replace(leader.now).map(|at| leader.now - at);
+        if let Some(elapsed) = elapsed.filter(|elapsed| *elapsed < interval) {
+            self.fail(format!("m{host} starts {transfer:?} only {elapsed:?} after its last transfer"));
         }
     }
 
