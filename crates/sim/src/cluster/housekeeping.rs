@@ -68,7 +68,10 @@ impl Cluster {
             value: settings.encode().into(),
             ..Default::default()
         };
-        self.propose(vec![(Body::Put, put.encode_to_vec())]);
+        // The same value again would look like a write that took effect twice.
+        if self.quota_settings.insert(put.value.clone()) {
+            self.propose(vec![(Body::Put, put.encode_to_vec())]);
+        }
     }
 
     /// Proposes the requests through one random member.

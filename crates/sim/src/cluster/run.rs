@@ -59,6 +59,8 @@ pub(super) struct Cluster {
     pub has_rolled_back: bool,
     /// The host whose address a forced copy has taken.
     pub impostor: Option<usize>,
+    /// The values that the operator has written to the key of the prefix quotas.
+    pub quota_settings: BTreeSet<bytes::Bytes>,
     /// Members whose removal any member has applied.
     pub was_removed: BTreeSet<MemberId>,
     /// The host whose damage is not repaired yet.
@@ -121,6 +123,7 @@ impl Cluster {
             was_full: false,
             has_rolled_back: false,
             impostor: None,
+            quota_settings: BTreeSet::new(),
             was_removed: BTreeSet::new(),
             damaged: None,
             lost_ids: BTreeSet::new(),
