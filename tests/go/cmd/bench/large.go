@@ -80,7 +80,10 @@ func large(r run) []figure {
 	concurrently(32, rate*period, func(int) { check(p.update(m.client) == nil, "an update failed") })
 	revision := func() int64 { return must(m.client.Get(background, "compact_rev_key")).Header.Revision }
 	var events, failed atomic.Int64
-	watch(m.client, "/registry/pods/", &events)
+	watches := r.number("watches")
+	for range watches {
+		watch(c.connect(m), "/registry/pods/", &events)
+	}
 	var compactions, reads, sizes []float64
 	previous := revision()
 	stop := every(time.Duration(period)*time.Second, func(n int) {
@@ -103,7 +106,7 @@ func large(r run) []figure {
 	})
 	stop()
 	check(len(compactions) > 0, "the run ended before its first compaction")
-	await("all events", func() bool { return events.Load() >= int64(len(updates.milliseconds))-failed.Load() })
+	await("all events", func() bool { return events.Load() >= int64(watches)*(int64(len(updates.milliseconds))-failed.Load()) })
 	m.Kill()
 	restart := c.restart(m)
 	c.checkKeyCount(len(p.objects))

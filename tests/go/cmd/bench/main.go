@@ -36,9 +36,9 @@ Scenarios, with their default options:
   latency,rtt=20,seconds=1        single requests, with a round trip of so many milliseconds between members
   restart,megabytes=600           startup of one member after a clean stop
   crash,megabytes=600,disk=125    the same after SIGKILL, on a disk of so many MB/s; needs root and cgroup v1
-  large,megabytes=15000,kilobytes=100,memory=2048,rate=250,compact=300,seconds=1800
-                                  one member with this much live data and MiB of memory, under updates and a watch, with a
-                                  compaction at this interval in seconds; needs root and cgroup v1
+  large,megabytes=15000,kilobytes=100,memory=2048,rate=250,watches=3,compact=300,seconds=1800
+                                  one member with this much live data and MiB of memory, under updates, with watches of all
+                                  objects and a compaction at this interval in seconds; needs root and cgroup v1
   replace,megabytes=10000,kilobytes=100,link=125,rate=50
                                   an empty member replaces one of three, over a link of so many MB/s, under updates
   backup,megabytes=2000,kilobytes=100
@@ -89,7 +89,7 @@ var scenarios = map[string]scenario{
 	"restart":    {restart, map[string]string{"megabytes": "600"}},
 	"crash":      {crash, map[string]string{"megabytes": "600", "disk": "125"}},
 	"large": {large, map[string]string{
-		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "compact": "300", "seconds": "1800",
+		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "watches": "3", "compact": "300", "seconds": "1800",
 	}},
 	"backup":  {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
 	"replace": {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
