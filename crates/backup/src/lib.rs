@@ -4,7 +4,7 @@
 //! | module | its job |
 //! | --- | --- |
 //! | `uploader` | the state machine that a member runs |
-//! | `object`, `segment`, `snapshot` | names and content of objects |
+//! | `object`, `segment`, `gzip`, `snapshot` | names and content of objects |
 //! | `history` | what can be restored from one history's objects |
 //! | `marks` | the mapping from time to Raft index |
 //! | `state` | what a data directory remembers of its backup |
@@ -14,6 +14,7 @@
 
 pub mod chain;
 mod deprecated;
+mod gzip;
 pub mod history;
 pub mod marks;
 pub mod name;

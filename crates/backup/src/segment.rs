@@ -1,18 +1,17 @@
 //! The content of a segment: two lines of text (the format, then a JSON header), the entries, and a CRC-32C.
 
-use std::io::{Read, Write};
+use std::io::Read;
 
 use api::pb::raftpb::{Entry, EntryType};
-use flate2::Compression;
 use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::marks::Mark;
 use crate::object::{Point, SegmentFormat, SegmentObject, Summary};
 use crate::segment_v1::{self, damage};
-use crate::{Damage, LogName, SegmentV1};
+use crate::{Damage, LogName, SegmentV1, gzip};
 
 const FIRST_LINE: &[u8] = b"quorate log 2\n";
 
@@ -60,9 +59,14 @@ pub fn is_request(entry: &Entry) -> bool {
 impl Segment {
     /// Returns the name, end and content of the segment whose entries follow `from`.
     pub fn encode(self, from: Point, clock: u64) -> (String, Point, Vec<u8>) {
-        let mut body = Vec::new();
-        self.entries.iter().for_each(|entry| segment_v1::encode(entry, &mut body));
+        self.encode_on(1, from, clock)
+    }
+
+    pub(crate) fn encode_on(self, threads: usize, from: Point, clock: u64) -> (String, Point, Vec<u8>) {
         let end = self.entries.iter().fold(from, Point::after);
+        // Each entry has a length in front, and up to three fields that the WAL may omit.
+        let mut body = Vec::with_capacity(self.entries.iter().map(|entry| entry.encoded_len() + 10).sum());
+        self.entries.into_iter().for_each(|entry| segment_v1::encode(&entry, &mut body));
         let times = || self.marks.iter().filter(|mark| mark.index > from.index).flat_map(Mark::times);
         let summary = Summary {
             hash_before: from.hash,
@@ -71,7 +75,7 @@ impl Segment {
             times: (times().min().unwrap_or(0), times().max().unwrap_or(0)),
             clock,
         };
-        let compressed = compress(&body);
+        let compressed = gzip::compress(&body, threads);
         let header = Header {
             bytes: body.len() as u64,
             gzip: compressed.is_some(),
@@ -80,7 +84,9 @@ impl Segment {
         let mut out = FIRST_LINE.to_vec();
         serde_json::to_writer(&mut out, &header).expect("the header serializes to JSON");
         out.push(b'\n');
-        out.extend(compressed.unwrap_or(body));
+        let stored = compressed.unwrap_or(body);
+        out.reserve_exact(stored.len() + size_of::<u32>());
+        out.extend(stored);
         out.extend(crc32c::crc32c(&out).to_le_bytes());
         (SegmentObject::name(from.index + 1, end.index, &summary), end, out)
     }
@@ -121,28 +127,6 @@ impl Segment {
         let marks = header.marks;
         Ok(Segment { marks, entries })
     }
-}
-
-/// `None` if compression saves nothing, as with values that Kubernetes has encrypted.
-fn compress(body: &[u8]) -> Option<Vec<u8>> {
-    const SAMPLE_BYTES: usize = 16 << 10;
-    const HEAVY_BYTES: usize = 4 << 20;
-    // Such a body is the slowest to compress, and would limit the backup's rate.
-    if body.len() > 16 * SAMPLE_BYTES {
-        let samples = body.chunks(body.len().div_ceil(4)).map(|part| &part[..SAMPLE_BYTES]);
-        let saved: usize = samples.filter_map(compress).map(|small| SAMPLE_BYTES - small.len()).sum();
-        if saved < SAMPLE_BYTES / 8 {
-            return None;
-        }
-    }
-    // Level 1 gives up some size for speed, which matters only under heavy writes.
-    let level = if body.len() >= HEAVY_BYTES { 1 } else { 2 };
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(level));
-    let compressed = encoder
-        .write_all(body)
-        .and_then(|()| encoder.finish())
-        .expect("writing to a Vec cannot fail");
-    (compressed.len() < body.len()).then_some(compressed)
 }
 
 #[cfg(test)]

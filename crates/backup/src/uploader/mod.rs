@@ -134,6 +134,7 @@ struct Outage {
 
 pub struct Uploader {
     settings: Settings,
+    compression_threads: usize,
     state: State,
     /// The time of the current step.
     now: Duration,
@@ -167,6 +168,7 @@ impl Uploader {
         }
         Uploader {
             settings,
+            compression_threads: 1,
             state,
             now: Duration::ZERO,
             rank: 0,
@@ -188,6 +190,13 @@ impl Uploader {
             segment_bytes: 0,
             effects: Vec::new(),
         }
+    }
+
+    /// Lets a step compress a large segment on this many threads, including the caller's. The default is 1.
+    #[must_use]
+    pub fn with_compression_threads(mut self, threads: usize) -> Uploader {
+        self.compression_threads = threads;
+        self
     }
 
     pub fn observe(&mut self, observation: &Observation) {
@@ -241,7 +250,8 @@ impl Uploader {
         }
     }
 
-    /// Starts whatever is due. Call it after each input, and at least every 100 ms.
+    /// Starts whatever is due. Call it after each input, at least every 100 ms, and again once its effects are under
+    /// way: that step builds the next segment while the previous one is uploaded.
     pub fn step(&mut self, now: Duration, log: &mut dyn Log) -> Vec<Effect> {
         self.now = now;
         if self.timeline.applied() > 0 && self.outage.as_ref().is_none_or(|outage| outage.retry_at <= now) {

@@ -3,6 +3,9 @@
 //! The member of rank 0 always uploads. Any other takes over when an entry has been missing for its rank times the
 //! takeover time and no new segment appears, and steps back when it sees another member's segments. After a large
 //! segment it waits longer, because the next one is probably in flight over the same link.
+//!
+//! Under a backlog, the next segment is built during an upload, so the slower of the two sets the rate. It is sent only
+//! once the history ends where it begins: uploads out of order would look like a gap to every reader.
 
 use std::time::Duration;
 
@@ -39,6 +42,9 @@ pub struct Upload {
     pub end: Point,
     entry_bytes: usize,
     stored_bytes: usize,
+    built: Duration,
+    /// It was full before it reached the last wanted entry.
+    has_backlog: bool,
 }
 
 /// Consecutive small segments that this member has uploaded. Only it has their marks, so only it merges them.
@@ -62,6 +68,9 @@ pub struct Progress {
     next_upload: Duration,
     /// How often the size of a segment is doubled, to spread the cost of a request over more entries.
     doublings: u32,
+    /// The segment after the one in flight is yet to be built.
+    is_next_due: bool,
+    next: Option<(Upload, Request)>,
     run: Option<Run>,
     /// The end of the history when the WAL first failed to continue it, and the time.
     stuck: Option<(u64, Duration)>,
@@ -79,6 +88,8 @@ impl Progress {
     /// An upload should take at most two `interval`s, or other members would take over.
     fn adapt_size(&mut self, entry_bytes: usize, took: Duration, interval: Duration) {
         if took > 2 * interval {
+            // The next segment would take as long.
+            self.next.take_if(|_| self.doublings > 0);
             self.doublings = self.doublings.saturating_sub(1);
         } else if took < interval && entry_bytes >= self.max_bytes() {
             self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
@@ -90,9 +101,11 @@ impl Progress {
 
 impl Uploader {
     pub(super) fn plan_segments(&mut self, log: &mut dyn Log) -> Result<(), String> {
-        let Some(tracked) = self.writable().filter(|_| !self.is_busy(Lane::Segments)) else {
+        let Some(tracked) = self.writable() else { return Ok(()) };
+        if self.is_busy(Lane::Segments) {
+            self.build_next(log);
             return Ok(());
-        };
+        }
         let (history, Some(end)) = (tracked.history.name, tracked.end) else {
             return Ok(());
         };
@@ -136,15 +149,17 @@ impl Uploader {
     }
 
     fn upload_after(&mut self, log: &mut dyn Log, history: HistoryName, end: Point) -> Result<(), String> {
-        let applied = self.timeline.applied();
-        match self.encode(log, history, end, applied, self.segments.max_bytes()) {
+        let continues = |(upload, _): &(Upload, Request)| (upload.history, upload.from) == (history, end);
+        let next = self.segments.next.take().filter(continues);
+        match next.map_or_else(|| self.build(log, history, end), Ok) {
             Ok((upload, request)) => {
-                let has_backlog = upload.end.index < applied;
-                self.segments.next_upload = if has_backlog {
-                    self.now
+                let pause = if upload.has_backlog {
+                    Duration::ZERO
                 } else {
-                    self.now + self.settings.timing.upload
+                    self.settings.timing.upload
                 };
+                self.segments.next_upload = upload.built + pause;
+                self.segments.is_next_due = upload.has_backlog && self.segments.is_active;
                 self.segments.stuck = None;
                 self.start(Lane::Segments, Task::Segment(upload), request);
             }
@@ -153,6 +168,19 @@ impl Uploader {
             Err(LogError::Io(error)) => return Err(error),
         }
         Ok(())
+    }
+
+    fn build_next(&mut self, log: &mut dyn Log) {
+        if let Some((Task::Segment(upload), _)) = &self.in_flight[Lane::Segments as usize]
+            && std::mem::take(&mut self.segments.is_next_due)
+        {
+            // After an error, `upload_after` reads again and handles it.
+            self.segments.next = self.build(log, upload.history, upload.end).ok();
+        }
+    }
+
+    fn build(&self, log: &mut dyn Log, history: HistoryName, from: Point) -> Result<(Upload, Request), LogError> {
+        self.encode(log, history, from, self.timeline.applied(), self.segments.max_bytes())
     }
 
     /// This member's WAL cannot continue the history, but another member's may.
@@ -170,7 +198,7 @@ impl Uploader {
 
     /// Builds the segment after `from`.
     pub(super) fn encode(
-        &mut self,
+        &self,
         log: &mut dyn Log,
         history: HistoryName,
         from: Point,
@@ -181,7 +209,7 @@ impl Uploader {
         let entry_bytes = entries.iter().map(prost::Message::encoded_len).sum();
         let marks = self.timeline.marks(from.index, from.index + entries.len() as u64);
         let clock = self.histories[&history].clock(self.now);
-        let (name, end, bytes) = Segment { marks, entries }.encode(from, clock);
+        let (name, end, bytes) = Segment { marks, entries }.encode_on(self.compression_threads, from, clock);
         let file = self.stored(name);
         let upload = Upload {
             history,
@@ -190,6 +218,8 @@ impl Uploader {
             end,
             entry_bytes,
             stored_bytes: bytes.len(),
+            built: self.now,
+            has_backlog: end.index < last,
         };
         Ok((upload, Request::Target(TargetRequest::Put { history, file, bytes })))
     }
@@ -263,6 +293,7 @@ impl Uploader {
         let keeps_turn = !others_upload && (self.segments.is_active || self.is_overdue(end));
         self.segments.is_active = self.rank == 0 || keeps_turn;
         if others_upload {
+            self.segments.next = None;
             self.recovered();
         }
         if has_gap {
@@ -280,24 +311,4 @@ impl Uploader {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn segments_grow_while_they_are_full_and_quick() {
-        let mut progress = Progress::default();
-        let uploads = [(4, 600), (4, 100), (8, 100), (16, 100), (9, 100), (16, 1100), (8, 900), (1, 100)];
-        let sizes = uploads.map(|(mebibytes, millis)| {
-            progress.adapt_size(mebibytes << 20, Duration::from_millis(millis), Duration::from_millis(500));
-            progress.max_bytes() >> 20
-        });
-        assert_eq!(sizes, [4, 8, 16, 16, 16, 8, 8, 4]);
-    }
-
-    #[test]
-    fn followers_rank_before_the_leader() {
-        let ranks = |leader| [3, 1, 2].map(|own| rank(own, leader, [3, 1, 2].into_iter()));
-        assert_eq!(ranks(1), [1, 2, 0]);
-        assert_eq!(ranks(0), [2, 0, 1]);
-    }
-}
+mod tests;

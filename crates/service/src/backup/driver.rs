@@ -77,9 +77,11 @@ impl Driver {
             };
             host::threads::spawn(&name, serve).map(|_| sender)
         };
+        // Catching up leaves half of the cores to requests.
+        let threads = host::workers() / 2;
         Ok(Driver {
             node: node.clone(),
-            uploader: Uploader::new(uploader_settings, state),
+            uploader: Uploader::new(uploader_settings, state).with_compression_threads(threads),
             entries: WalEntries::new(settings.disk.clone(), settings.wal_dir.clone(), node.progress().clone()),
             lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
             settings,
@@ -92,14 +94,17 @@ impl Driver {
     /// Runs until `Input::Stop`, and then until the last entries are uploaded, the target fails or the flush times out.
     pub fn run(mut self, inputs: &Receiver<Input>) {
         let mut stopped: Option<std::time::Instant> = None;
+        let mut wait = STEP_INTERVAL;
         while !stopped.is_some_and(|at| self.uploader.is_flushed() || at.elapsed() >= super::FLUSH_TIMEOUT) {
-            for input in inputs.recv_timeout(STEP_INTERVAL).into_iter().chain(inputs.try_iter()) {
+            for input in inputs.recv_timeout(wait).into_iter().chain(inputs.try_iter()) {
                 if matches!(input, Input::Stop) {
                     stopped = Some(std::time::Instant::now());
                 }
                 self.handle_input(input);
             }
-            for effect in self.uploader.step(self.handle.started.elapsed(), &mut self.entries) {
+            let effects = self.uploader.step(self.handle.started.elapsed(), &mut self.entries);
+            wait = if effects.is_empty() { STEP_INTERVAL } else { Duration::ZERO };
+            for effect in effects {
                 self.run_effect(effect);
             }
             let status = self.uploader.status();
