@@ -61,12 +61,15 @@ fn encode(body: &[u8], level: Compression, pieces: usize) -> Vec<u8> {
 fn deflate(piece: &[u8], level: Compression, is_last: bool) -> (Vec<u8>, Crc) {
     let mut encoder = DeflateEncoder::new(Vec::new(), level);
     // A flush ends the block at a byte boundary, and does not mark it as the final one.
-    let end = if is_last { DeflateEncoder::try_finish } else { Write::flush };
-    let written = encoder.write_all(piece).and_then(|()| end(&mut encoder));
-    written.expect("writing to a Vec cannot fail");
+    let end = if is_last {
+        DeflateEncoder::finish
+    } else {
+        DeflateEncoder::flush_finish
+    };
+    let blocks = encoder.write_all(piece).and_then(|()| end(encoder));
     let mut crc = Crc::new();
     crc.update(piece);
-    (std::mem::take(encoder.get_mut()), crc)
+    (blocks.expect("writing to a Vec cannot fail"), crc)
 }
 
 #[cfg(test)]
@@ -109,6 +112,7 @@ mod tests {
         let body = noise(1000).repeat(9000);
         let stream = compress(&body, 4).unwrap();
         assert!(stream.len() < body.len() / 10 && decode(&stream) == body);
+        assert!(stream == encode(&body, Compression::new(1), 2), "9 MB are enough for two threads");
         assert_eq!([compress(&noise(100), 4), compress(&noise(1 << 20), 4)], [None, None]);
     }
 }

@@ -172,6 +172,8 @@ impl Uploader {
 
     fn build_next(&mut self, log: &mut dyn Log) {
         if let Some((Task::Segment(upload), _)) = &self.in_flight[Lane::Segments as usize]
+            // A short remainder would need a request of its own, without the writes that arrive meanwhile.
+            && self.timeline.applied() - upload.end.index >= upload.end.index - upload.from.index
             && std::mem::take(&mut self.segments.is_next_due)
         {
             // After an error, `upload_after` reads again and handles it.
@@ -292,8 +294,8 @@ impl Uploader {
         (self.segments.last_poll, self.segments.was_slow) = (Some((began, first)), false);
         let keeps_turn = !others_upload && (self.segments.is_active || self.is_overdue(end));
         self.segments.is_active = self.rank == 0 || keeps_turn;
+        self.segments.next.take_if(|_| !self.segments.is_active);
         if others_upload {
-            self.segments.next = None;
             self.recovered();
         }
         if has_gap {

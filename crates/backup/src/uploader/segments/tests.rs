@@ -8,7 +8,7 @@ use crate::{History, Target};
 
 const STEP: Duration = Duration::from_millis(100);
 
-/// A read returns ten entries at most, as if they were large.
+/// Limits reads as if ten entries filled a segment of the usual size.
 #[derive(Default)]
 struct Wal {
     /// The first index of each read.
@@ -16,7 +16,7 @@ struct Wal {
 }
 
 impl Log for Wal {
-    fn read(&mut self, first: u64, last: u64, _: usize) -> Result<Vec<Entry>, LogError> {
+    fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         self.reads.push(first);
         let entry = |index| Entry {
             r#type: Some(0),
@@ -24,7 +24,7 @@ impl Log for Wal {
             index: Some(index),
             data: Some(format!("write {index}").into()),
         };
-        Ok((first..=last).take(10).map(entry).collect())
+        Ok((first..=last).take(10 * max_bytes / MAX_SEGMENT_BYTES).map(entry).collect())
     }
 }
 
@@ -150,11 +150,11 @@ fn under_a_backlog_one_segment_is_built_during_the_upload_of_another() {
 #[test]
 fn after_a_backlog_segments_are_built_at_the_usual_interval() {
     let (mut member, mut built) = (Member::new(), Vec::new());
-    member.applied = 15;
+    member.applied = 21;
     for _ in 0..20 {
         let (reads, was_in_flight) = (member.wal.reads.len(), member.upload.is_some());
         member.step();
-        member.applied += 1;
+        member.applied += u64::from(built.len() >= 2);
         built.extend((member.wal.reads.len() > reads).then_some(member.now));
         if was_in_flight {
             member.finish();
@@ -206,12 +206,25 @@ fn followers_rank_before_the_leader() {
 #[test]
 fn a_segment_is_built_again_if_segments_have_shrunk() {
     let mut member = Member::new();
-    (member.applied, member.uploader.segments.doublings) = (31, 1);
-    for reads in [&[2, 12][..], &[2, 12, 12, 22], &[2, 12, 12, 22]] {
-        member.await_upload();
+    (member.applied, member.uploader.segments.doublings) = (41, 1);
+    let reads = [2, 22, 22, 32];
+    for (range, reads) in [((2, 21), &reads[..2]), ((22, 31), &reads), ((32, 41), &reads)] {
+        assert_eq!(member.await_upload(), range);
         (0..11).for_each(|_| member.step());
         assert_eq!(member.wal.reads, reads);
         member.finish();
     }
-    assert_eq!(member.verify(), 31);
+    assert_eq!(member.verify(), 41);
+}
+
+#[test]
+fn a_short_remainder_waits_for_the_writes_during_an_upload() {
+    let mut member = Member::new();
+    member.applied = 13;
+    assert_eq!(member.await_upload(), (2, 11));
+    member.step();
+    member.applied = 14;
+    member.uploader.stop();
+    member.finish();
+    assert_eq!(member.await_upload(), (12, 14));
 }
