@@ -77,8 +77,8 @@ impl Driver {
             };
             host::threads::spawn(&name, serve).map(|_| sender)
         };
-        // Catching up leaves half of the cores to requests.
-        let threads = host::workers() / 2;
+        // On two saturated cores, one thread gets too small a share to keep up. Larger hosts keep cores for requests.
+        let threads = host::workers() / 2 + 1;
         Ok(Driver {
             node: node.clone(),
             uploader: Uploader::new(uploader_settings, state).with_compression_threads(threads),
