@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/rand"
 	"sync"
 	"sync/atomic"
@@ -149,17 +150,20 @@ func (c *compactor) compact(client *clientv3.Client) {
 
 // every calls the step repeatedly, never twice at once, until stop is called. It calls it at least once.
 func every(interval time.Duration, step func(n int)) (stop func()) {
-	var stopped atomic.Bool
+	stopped, cancel := context.WithCancel(background)
 	var running sync.WaitGroup
 	running.Go(func() {
-		for n := 0; n == 0 || !stopped.Load(); n++ {
-			next := time.Now().Add(interval)
+		for n := 0; n == 0 || stopped.Err() == nil; n++ {
+			next := time.After(interval)
 			step(n)
-			time.Sleep(time.Until(next))
+			select {
+			case <-next:
+			case <-stopped.Done():
+			}
 		}
 	})
 	return func() {
-		stopped.Store(true)
+		cancel()
 		running.Wait()
 	}
 }
