@@ -37,7 +37,7 @@ func newCluster(r run, size int) *cluster {
 	config := harness.Config{Dir: r.dir}
 	if r.options["rtt"] != "" {
 		check(!r.has("production"), "production has its own round trip")
-		config.Relays, config.RoundTrip = true, time.Duration(r.number("rtt")) * time.Millisecond
+		config.Relays, config.RoundTrip = true, time.Duration(r.number("rtt"))*time.Millisecond
 	}
 	if r.has("tls") {
 		config.TLS = &harness.Certificate{CommonName: "bench", RSA: true}
