@@ -127,6 +127,18 @@ impl History {
         summaries.map(|summary| summary.revision).fold(highest, i64::max)
     }
 
+    /// The revision at `index` is at most this, by the names of the objects that end no later. An entry creates at most
+    /// one revision, so this can be far below the revision in the name of a segment that ends within a backlog.
+    pub fn revision_bound(&self, index: u64) -> Option<i64> {
+        let snapshots = self.snapshots.iter().map(|snapshot| (snapshot.index, snapshot.revision));
+        let segments = self
+            .segments
+            .iter()
+            .filter_map(|segment| Some((segment.last, segment.summary()?.revision)));
+        let bound = |(at, revision): (u64, i64)| Some(revision.saturating_add_unsigned(index.checked_sub(at)?));
+        snapshots.chain(segments).filter_map(bound).min()
+    }
+
     /// The fewest segments that hold the entries after `from`, up to the first gap.
     pub fn path(&self, from: u64) -> Vec<&SegmentObject> {
         cover(&self.segments, from, |segment| (segment.first, segment.last))

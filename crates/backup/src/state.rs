@@ -45,6 +45,10 @@ pub struct State {
     /// `restored_from` is where a surviving member's data ended, so no operator has chosen to discard later writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recovered: bool,
+    /// The lag counts from this time after a restart, in milliseconds since 1970: the last time at which `target` was
+    /// known to have every write, or else the member's first start with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_until: Option<u64>,
 }
 
 impl Default for State {
@@ -56,6 +60,7 @@ impl Default for State {
             restored_from: None,
             parameters: String::new(),
             is_recovered: false,
+            complete_until: None,
         }
     }
 }

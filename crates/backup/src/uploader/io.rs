@@ -190,10 +190,12 @@ pub enum Effect {
 pub struct Status {
     pub history: Option<HistoryName>,
     pub is_uploader: bool,
-    /// The end of the unbroken run of segments after the newest snapshot.
+    /// The end of the unbroken run of segments after the newest snapshot. A restore reaches at least its revision.
     pub restorable: Option<Position>,
     /// Every write acknowledged before this time is restorable. `None` if the member cannot vouch for any time.
     pub complete_until: Option<Duration>,
+    /// The lag that earlier processes and the downtime have left. It counts while there is no `complete_until`.
+    pub behind_at_start: Duration,
     /// When the last successful check of the target began.
     pub audited: Option<Duration>,
     /// The newest snapshot's time and revision.
@@ -215,7 +217,7 @@ impl Status {
     pub fn behind_seconds(&self, now: Duration) -> u64 {
         match self.complete_until {
             Some(until) => now.saturating_sub(until).as_secs(),
-            None => now.as_secs().max(1),
+            None => (self.behind_at_start + now).as_secs().max(1),
         }
     }
 }

@@ -13,12 +13,16 @@
 //! | `segments` | uploading new entries; takeover |
 //! | `snapshots` | when to take a snapshot |
 //! | `maintenance` | merges, repairs and retention |
+//! | `status` | what the member can vouch for |
 
 mod io;
 mod lineage;
 mod maintenance;
 mod segments;
 mod snapshots;
+mod status;
+#[cfg(test)]
+mod testing;
 mod timeline;
 mod tracked;
 
@@ -135,6 +139,7 @@ struct Outage {
 pub struct Uploader {
     settings: Settings,
     compression_threads: usize,
+    max_doublings: u32,
     state: State,
     /// The time of the current step.
     now: Duration,
@@ -164,11 +169,12 @@ impl Uploader {
     /// Times in later calls count from this one.
     pub fn new(settings: Settings, mut state: State) -> Uploader {
         if state.target != settings.target {
-            (state.target, state.verified) = (settings.target.clone(), None);
+            (state.target, state.verified, state.complete_until) = (settings.target.clone(), None, None);
         }
         Uploader {
             settings,
             compression_threads: 1,
+            max_doublings: segments::MAX_DOUBLINGS,
             state,
             now: Duration::ZERO,
             rank: 0,
@@ -196,6 +202,13 @@ impl Uploader {
     #[must_use]
     pub fn with_compression_threads(mut self, threads: usize) -> Uploader {
         self.compression_threads = threads;
+        self
+    }
+
+    /// Lets segments grow under a backlog only while the upload fits into this many bytes of memory.
+    #[must_use]
+    pub fn with_memory_budget(mut self, bytes: u64) -> Uploader {
+        self.max_doublings = segments::doublings_within(bytes);
         self
     }
 
@@ -268,44 +281,6 @@ impl Uploader {
             self.remember();
         }
         std::mem::take(&mut self.effects)
-    }
-
-    pub fn status(&self) -> Status {
-        let tracked = self.current.and_then(|name| self.histories.get(&name));
-        let restorable = tracked.and_then(|tracked| Some((tracked, tracked.restorable?)));
-        let complete_until = restorable.and_then(|(tracked, index)| {
-            let until = self
-                .timeline
-                .complete_until(index)?
-                .min(tracked.audited + self.settings.timing.audit_valid);
-            Some(self.outage.as_ref().map_or(until, |outage| until.min(outage.since)))
-        });
-        let snapshot = tracked.and_then(|tracked| tracked.history.snapshots.last());
-        let oldest = tracked.and_then(|tracked| tracked.history.snapshots.first());
-        Status {
-            history: self.current,
-            is_uploader: self.segments.is_active,
-            restorable: restorable.map(|(tracked, index)| {
-                let last = tracked.history.segments.iter().rfind(|segment| segment.last == index);
-                let revision = last.and_then(|segment| Some(segment.summary()?.revision));
-                let revision = revision.or(snapshot.map(|snapshot| snapshot.revision)).unwrap_or(0);
-                Position { index, revision }
-            }),
-            complete_until,
-            audited: tracked.map(|tracked| tracked.audited),
-            snapshot: snapshot.map(|snapshot| (snapshot.taken, snapshot.revision)),
-            oldest_snapshot: oldest.map(|snapshot| (snapshot.taken, snapshot.revision)),
-            snapshot_due_since: self.snapshots.due_since,
-            needed_index: self.needed_index(),
-            failures: self.failures,
-            segment_bytes: self.segment_bytes,
-            error: self
-                .outage
-                .as_ref()
-                .map(|outage| outage.error.clone())
-                .or_else(|| self.snapshots.error.clone()),
-            served: self.snapshots.served.clone(),
-        }
     }
 
     /// The current history, if its listing is recent and compared.

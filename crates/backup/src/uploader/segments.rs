@@ -23,7 +23,11 @@ use crate::target::Item;
 const SMALL_BYTES: usize = 512 << 10;
 
 /// Under a backlog and with a fast store, a segment grows to 16 MiB.
-const MAX_DOUBLINGS: u32 = 2;
+pub const MAX_DOUBLINGS: u32 = 2;
+
+/// A backlog takes about this many times a segment's size in memory: one is in flight with the store's copy, and the
+/// next exists as entries, as a body and as an object.
+const COPIES: u64 = 6;
 
 /// In bytes per second. Members do not take over from an uploader that is at least this fast.
 const MIN_UPLOAD_RATE: u64 = 256 << 10;
@@ -32,6 +36,11 @@ const MIN_UPLOAD_RATE: u64 = 256 << 10;
 pub fn rank(own: u64, leader: u64, members: impl Iterator<Item = u64>) -> u32 {
     let order = |id: u64| (id == leader, id);
     u32::try_from(members.filter(|id| order(*id) < order(own)).count()).unwrap_or(u32::MAX)
+}
+
+pub fn doublings_within(memory: u64) -> u32 {
+    let segments = memory / COPIES / MAX_SEGMENT_BYTES as u64;
+    segments.checked_ilog2().unwrap_or(0).min(MAX_DOUBLINGS)
 }
 
 /// A segment in flight.
@@ -86,13 +95,13 @@ impl Progress {
     }
 
     /// An upload should take at most two `interval`s, or other members would take over.
-    fn adapt_size(&mut self, entry_bytes: usize, took: Duration, interval: Duration) {
+    fn adapt_size(&mut self, entry_bytes: usize, took: Duration, interval: Duration, max_doublings: u32) {
         if took > 2 * interval {
             // The next segment would take as long.
             self.next.take_if(|_| self.doublings > 0);
             self.doublings = self.doublings.saturating_sub(1);
         } else if took < interval && entry_bytes >= self.max_bytes() {
-            self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
+            self.doublings = max_doublings.min(self.doublings + 1);
         } else if entry_bytes < MAX_SEGMENT_BYTES {
             self.doublings = 0;
         }
@@ -241,8 +250,8 @@ impl Uploader {
         }
         self.recovered();
         self.segments.was_slow = self.rank > 0 && self.now >= began + self.settings.timing.upload * 2;
-        self.segments
-            .adapt_size(upload.entry_bytes, self.now.saturating_sub(began), self.settings.timing.upload);
+        let (took, interval) = (self.now.saturating_sub(began), self.settings.timing.upload);
+        self.segments.adapt_size(upload.entry_bytes, took, interval, self.max_doublings);
         let is_small = upload.entry_bytes < SMALL_BYTES;
         let extends = |run: &Run| run.last == upload.from.index && run.bytes < MAX_SEGMENT_BYTES;
         if !is_small || !self.segments.run.as_ref().is_some_and(extends) {

@@ -80,6 +80,22 @@ impl Timeline {
         self.clock.map_or(0, |(at, wall)| wall + millis(now.saturating_sub(at)))
     }
 
+    /// When the uploader started, by the wall clock as it is set now; 0 before the first observation.
+    pub fn started(&self) -> u64 {
+        self.clock.map_or(0, |(at, wall)| wall.saturating_sub(millis(at)))
+    }
+
+    /// The revision at `index` is at least this. It is exact at a sample, and if each entry up to the next sample
+    /// creates a revision: none creates two.
+    pub fn lowest_revision(&self, index: u64) -> i64 {
+        let at = self.samples.partition_point(|sample| sample.mark.index <= index);
+        let around = self.samples.range(at.saturating_sub(1)..).take(2);
+        let bound = |Sample { mark, .. }: &Sample| {
+            Some(mark.revision?.saturating_sub_unsigned(mark.index.saturating_sub(index)))
+        };
+        around.filter_map(bound).max().unwrap_or(0)
+    }
+
     fn after(&self, index: u64) -> impl Iterator<Item = &Sample> {
         self.samples
             .range(self.samples.partition_point(|sample| sample.mark.index <= index)..)
@@ -140,6 +156,22 @@ mod tests {
         assert_eq!(fields(&marks[1]), (15, Some(2001), vec![(3000, 50_000)]));
         let until = |index| timeline.complete_until(index).map(|time| time.as_secs());
         assert_eq!([until(5), until(10), until(20)], [None, Some(1), Some(3)]);
+    }
+
+    #[test]
+    fn a_revision_between_samples_is_never_overstated() {
+        let mut timeline = Timeline::default();
+        for (index, revision) in [(10, 7), (20, 11)] {
+            timeline.observe(&Observation {
+                at: Duration::from_secs(index),
+                wall: index * 1000,
+                applied: Position { index, revision },
+                confirmed: None,
+                rank: 0,
+                is_alone: true,
+            });
+        }
+        assert_eq!([8, 10, 15, 18, 20].map(|index| timeline.lowest_revision(index)), [5, 7, 7, 9, 11]);
     }
 
     #[test]

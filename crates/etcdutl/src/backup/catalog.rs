@@ -142,7 +142,10 @@ impl Catalog {
         let matches = |history: &History| &found.iter().find(|(name, _)| *name == history.name).expect("searched").1;
         let history = self.unique_history(histories, Until::Time(time), |history| !matches(history).is_empty())?;
         let (shown, flag) = (format_millis(time), |mark: &Mark| match mark.revision {
-            Some(revision) => format!("--to-index={} (revision {revision}, {})", mark.index, format_millis(mark.time)),
+            Some(revision) => {
+                let revision = history.revision_bound(mark.index).map_or(revision, |bound| bound.min(revision));
+                format!("--to-index={} (revision {revision}, {})", mark.index, format_millis(mark.time))
+            }
             None => format!("--to-index={} ({})", mark.index, format_millis(mark.time)),
         });
         let (text, choices): (_, Vec<String>) = match &matches(history)[..] {

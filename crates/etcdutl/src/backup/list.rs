@@ -1,5 +1,6 @@
 //! `backup list`: what each history can be restored to. Format 2 needs only listings, so no secret key.
 
+use ::backup::object::SegmentObject;
 use ::backup::target::ENCRYPTED;
 use ::backup::{History, Moment, Target};
 use compat::table::{self, Style};
@@ -42,7 +43,7 @@ struct Row {
     size: u64,
     /// The number of Raft entries that are missing within the range.
     missing: u64,
-    /// Format 1 does not record it.
+    /// An upper bound while a backlog is partly uploaded. Format 1 does not record it.
     to_revision: Option<i64>,
     parent: Option<String>,
     format: u32,
@@ -94,17 +95,24 @@ pub fn list(url: &str, format: Format) -> Result<String, Failure> {
 /// The time and revision of the newest restorable entry, as far as object names show them.
 fn end(history: &History) -> Option<(Moment, Option<i64>)> {
     let (snapshot, index) = (history.snapshots.last()?, history.restorable()?);
-    Some(
-        match history
-            .segments
-            .iter()
-            .rfind(|segment| segment.last == index)
-            .map(|last| last.summary())
-        {
-            Some(Some(summary)) => (Moment::rounded_up(summary.times.1), Some(summary.revision)),
-            _ => (snapshot.taken, (index == snapshot.index).then_some(snapshot.revision)),
-        },
-    )
+    let has_summary = |last: &SegmentObject| last.summary().is_some();
+    if !history
+        .segments
+        .iter()
+        .rfind(|segment| segment.last == index)
+        .is_some_and(has_summary)
+    {
+        return Some((snapshot.taken, (index == snapshot.index).then_some(snapshot.revision)));
+    }
+    let revision = history.revision_bound(index)?;
+    // A segment that ends within a backlog names the time and revision of a mark that later segments complete.
+    let complete_at = |segment: &SegmentObject| match segment.summary()? {
+        summary if summary.revision <= revision => Some(summary.times.1),
+        summary => (summary.times.0 < summary.times.1).then_some(summary.times.0),
+    };
+    let is_replayed = |segment: &&SegmentObject| (snapshot.index..=index).contains(&segment.last);
+    let time = history.segments.iter().rev().filter(is_replayed).find_map(complete_at);
+    Some((time.map_or(snapshot.taken, Moment::rounded_up), Some(revision)))
 }
 
 fn row(target: &Target, history: &History) -> Result<Row, Failure> {
@@ -160,4 +168,39 @@ pub fn summary(history: &History) -> String {
         first.revision,
         parent.unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use ::backup::HistoryName;
+    use ::backup::target::Item;
+
+    use super::*;
+
+    /// The segments follow a snapshot of revision 5 at index 10. Each has its last index, its revision and the seconds
+    /// of its first and last mark.
+    fn end_of(segments: &[(u64, i64, u64, u64)]) -> (u64, Option<i64>) {
+        let mut names = vec![format!("snapshot-{:016x}-19700101T000001Z-r5-{:016x}-c1.db", 10, 0)];
+        let mut first = 11;
+        for (last, revision, from, to) in segments {
+            names.push(format!(
+                "log-{first:016x}-{last:016x}-{0:016x}-{0:016x}-r{revision}-t{from}000-{to}000-c1",
+                0
+            ));
+            first = last + 1;
+        }
+        let items: Vec<Item> = names.into_iter().map(|name| Item { name, size: 1 }).collect();
+        let name = HistoryName::parse("5f1c9e0a7b3d2c48-19700101T000000Z").unwrap();
+        let (time, revision) = end(&History::of(name, &items)).unwrap();
+        (time.millis() / 1000, revision)
+    }
+
+    #[test]
+    fn a_partly_uploaded_backlog_ends_before_its_mark() {
+        assert_eq!(end_of(&[(20, 12, 2, 3)]), (3, Some(12)));
+        assert_eq!(end_of(&[(20, 12, 2, 3), (25, 81, 9, 9)]), (3, Some(17)));
+        assert_eq!(end_of(&[(20, 12, 2, 3), (25, 81, 4, 9), (30, 81, 9, 9)]), (4, Some(22)));
+        assert_eq!(end_of(&[(20, 81, 9, 9)]), (1, Some(15)));
+        assert_eq!(end_of(&[(20, 81, 9, 9), (90, 81, 9, 9)]), (9, Some(81)));
+    }
 }

@@ -19,6 +19,8 @@ use super::{Handle, Settings, WalHold};
 use crate::node::Node;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// For the segments of a backlog.
+const MEMORY_BUDGET: u64 = 192 << 20;
 
 type SnapshotWaiter = oneshot::Sender<Result<(), String>>;
 
@@ -81,7 +83,9 @@ impl Driver {
         let threads = host::workers() / 2 + 1;
         Ok(Driver {
             node: node.clone(),
-            uploader: Uploader::new(uploader_settings, state).with_compression_threads(threads),
+            uploader: Uploader::new(uploader_settings, state)
+                .with_compression_threads(threads)
+                .with_memory_budget(host::memory_budget(MEMORY_BUDGET)),
             entries: WalEntries::new(settings.disk.clone(), settings.wal_dir.clone(), node.progress().clone()),
             lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
             settings,

@@ -205,12 +205,14 @@ async fn monitor(node: Arc<Node>, handle: Handle, spool_dir: PathBuf) {
             metrics.backup_snapshot_time_seconds.with(&labels).set(taken.seconds);
         }
         let fields = [field("target", &handle.target), field("behind", Duration::from_secs(behind))];
-        match (was_late, behind > LATE_SECONDS) {
+        // After a long downtime the lag is high until the first check of the target, which is no cause for a warning.
+        let is_late = behind.min(now.as_secs()) > LATE_SECONDS;
+        match (was_late, is_late) {
             (false, true) => log::warn("the backup is behind: recent writes may not be restorable", &fields),
             (true, false) => log::info("the backup has caught up", &fields),
             _ => {}
         }
-        (previous, was_late) = (status, behind > LATE_SECONDS);
+        (previous, was_late) = (status, is_late);
         if handle.pinned.should_spool(node.backend().size()) {
             let (pinned, directory) = (handle.pinned.clone(), spool_dir.clone());
             tokio::task::spawn_blocking(move || pinned.spool(&directory));

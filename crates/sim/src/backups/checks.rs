@@ -229,6 +229,9 @@ impl World {
         let restored = restored.map_err(|error| format!("invariant 3: m{member} reports {status:?}, but: {error}"))?;
         let is_own = self.descends_from(cluster, (self.identify(&restored)?, position.index));
         require(is_own, 3, || format!("m{member} reports another cluster's backup: {status:?}"))?;
+        require(position.revision <= restored.reached.revision, 3, || {
+            format!("m{member} reports {status:?}, but a restore reaches {:?}", restored.reached)
+        })?;
         self.count("restorable positions checked");
         Ok(())
     }

@@ -1,136 +1,5 @@
-use api::pb::raftpb::Entry;
-
 use super::*;
-use crate::object::{Meta, Object};
-use crate::state::State;
-use crate::uploader::{Effect, Observation, Position, Settings, Timing};
-use crate::{History, Target};
-
-const STEP: Duration = Duration::from_millis(100);
-
-/// Limits reads as if ten entries filled a segment of the usual size.
-#[derive(Default)]
-struct Wal {
-    /// The first index of each read.
-    reads: Vec<u64>,
-}
-
-impl Log for Wal {
-    fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
-        self.reads.push(first);
-        let entry = |index| Entry {
-            r#type: Some(0),
-            term: Some(2),
-            index: Some(index),
-            data: Some(format!("write {index}").into()),
-        };
-        Ok((first..=last).take(10 * max_bytes / MAX_SEGMENT_BYTES).map(entry).collect())
-    }
-}
-
-/// A lone member that has uploaded entry 1. The test decides when the upload of a further segment ends.
-struct Member {
-    uploader: Uploader,
-    wal: Wal,
-    target: Target,
-    now: Duration,
-    applied: u64,
-    upload: Option<TargetRequest>,
-    _directory: tempfile::TempDir,
-}
-
-impl Member {
-    fn new() -> Member {
-        let directory = tempfile::tempdir().unwrap();
-        let url = format!("file://{}", directory.path().display());
-        let settings = Settings {
-            target: url.clone(),
-            meta: Meta { cluster: 1, recipients: 0 },
-            interval: Duration::from_secs(3600),
-            keep: Duration::from_secs(3600),
-            timing: Timing::default(),
-            seed: 1,
-        };
-        let mut member = Member {
-            uploader: Uploader::new(settings, State::default()),
-            wal: Wal::default(),
-            target: Target::open(&url).unwrap(),
-            now: Duration::ZERO,
-            applied: 1,
-            upload: None,
-            _directory: directory,
-        };
-        assert_eq!(member.await_upload(), (1, 1));
-        member.finish();
-        (0..10).for_each(|_| member.step());
-        member.wal.reads.clear();
-        member
-    }
-
-    fn step(&mut self) {
-        self.now += STEP;
-        self.uploader.observe(&Observation {
-            at: self.now,
-            wall: 1_800_000_000_000 + self.now.as_millis() as u64,
-            applied: Position {
-                index: self.applied,
-                revision: 1,
-            },
-            confirmed: Some(self.now),
-            rank: 0,
-            is_alone: true,
-        });
-        for effect in self.uploader.step(self.now, &mut self.wal) {
-            match effect {
-                Effect::Start(Lane::Segments, Request::Target(put @ TargetRequest::Put { .. })) => {
-                    self.upload = Some(put);
-                }
-                Effect::Start(lane, Request::Target(request)) => {
-                    self.uploader.finish(self.now, lane, Ok(request.execute(&self.target).unwrap()));
-                }
-                _ => {}
-            }
-        }
-    }
-
-    /// Steps until a segment is in flight, and returns its first and last index.
-    fn await_upload(&mut self) -> (u64, u64) {
-        for _ in 0..100 {
-            if let Some(TargetRequest::Put { file, .. }) = &self.upload {
-                let item = Item {
-                    name: file.clone(),
-                    size: 1,
-                };
-                let Some(Object::Segment(segment)) = Object::parse(&item) else {
-                    panic!("{file} is no segment")
-                };
-                return (segment.first, segment.last);
-            }
-            self.step();
-        }
-        panic!("no upload began")
-    }
-
-    fn finish(&mut self) {
-        let response = self.upload.take().unwrap().execute(&self.target).unwrap();
-        self.uploader.finish(self.now, Lane::Segments, Ok(response));
-    }
-
-    /// The last index of the stored segments, which must be intact and continue each other.
-    fn verify(&self) -> u64 {
-        let name = self.uploader.current.unwrap();
-        let history = History::of(name, &self.target.list(&name.to_string(), "").unwrap());
-        for segment in &history.segments {
-            let mut bytes = Vec::new();
-            let mut object = self.target.store().read(&format!("{name}/{}", segment.file)).unwrap();
-            object.read_to_end(&mut bytes).unwrap();
-            Segment::decode(segment, &bytes).unwrap();
-        }
-        let points: Vec<[Point; 2]> = history.segments.iter().map(|segment| segment.points().unwrap()).collect();
-        assert!(points.windows(2).all(|pair| pair[0][1] == pair[1][0]), "{points:?}");
-        history.tip()
-    }
-}
+use crate::uploader::testing::Member;
 
 #[test]
 fn under_a_backlog_one_segment_is_built_during_the_upload_of_another() {
@@ -186,14 +55,23 @@ fn a_segment_is_never_uploaded_before_one_that_failed() {
 }
 
 #[test]
-fn segments_grow_while_they_are_full_and_quick() {
-    let mut progress = Progress::default();
+fn segments_grow_while_they_are_full_and_quick_and_memory_allows() {
     let uploads = [(4, 600), (4, 100), (8, 100), (16, 100), (9, 100), (16, 1100), (8, 900), (1, 100)];
-    let sizes = uploads.map(|(mebibytes, millis)| {
-        progress.adapt_size(mebibytes << 20, Duration::from_millis(millis), Duration::from_millis(500));
-        progress.max_bytes() >> 20
-    });
-    assert_eq!(sizes, [4, 8, 16, 16, 16, 8, 8, 4]);
+    let sizes = |memory: u64| {
+        let (mut progress, interval) = (Progress::default(), Duration::from_millis(500));
+        uploads.map(|(mebibytes, millis)| {
+            progress.adapt_size(
+                mebibytes << 20,
+                Duration::from_millis(millis),
+                interval,
+                doublings_within(memory << 20),
+            );
+            progress.max_bytes() >> 20
+        })
+    };
+    assert_eq!(sizes(192), [4, 8, 16, 16, 16, 8, 8, 4]);
+    assert_eq!(sizes(95), [4, 8, 8, 8, 8, 4, 4, 4]);
+    assert_eq!([sizes(47), sizes(12)], [[4; 8]; 2]);
 }
 
 #[test]
