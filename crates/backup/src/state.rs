@@ -46,7 +46,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recovered: bool,
     /// The lag counts from this time after a restart, in milliseconds since 1970: the last time at which `target` was
-    /// known to have every write, or else the member's first start with it.
+    /// known to have every write, or the member's start if it does not know one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_until: Option<u64>,
 }

@@ -343,7 +343,7 @@ mod tests {
         progress.set_term(api::Term(2));
         progress.set_leader(1);
         duties.step(Duration::ZERO, &mut Vec::new());
-        progress.set_applied(api::RaftIndex(9), api::Term(2), 1);
+        progress.set_applied(api::RaftIndex(9), api::Term(2), 1, api::RaftIndex(9));
         duties.step(Duration::from_secs(60), &mut Vec::new());
         let left = lessor.lookup(LeaseId(7), Duration::from_secs(60), false);
         assert_eq!(left.map(|lease| lease.remaining), Ok(6));

@@ -19,7 +19,7 @@ pub struct Progress {
     committed: AtomicU64,
     applied: AtomicU64,
     applied_term: AtomicU64,
-    position: Mutex<(RaftIndex, Term, i64)>,
+    position: Mutex<((RaftIndex, Term, i64), RaftIndex)>,
     reads_are_local: AtomicBool,
     proposals_failed: AtomicU64,
     leader_changes: AtomicU64,
@@ -99,8 +99,13 @@ impl Progress {
     pub fn applied_term(&self) -> Term {
         Term(self.applied_term.load(Ordering::Acquire))
     }
-    /// The applied index with its term and the revision that it produced, read together.
+    /// The applied index with its term and the store's revision, read together.
     pub fn position(&self) -> (RaftIndex, Term, i64) {
+        self.position_and_consistent_index().0
+    }
+    /// [`Progress::position`], and the index that its revision belongs to. That is higher than the applied index while
+    /// the member passes over entries that its database already has, as after a restart.
+    pub fn position_and_consistent_index(&self) -> ((RaftIndex, Term, i64), RaftIndex) {
         *self.position.lock()
     }
     /// Whether a linearizable read may skip the read index. That requires that this member is the only one, leads, and
@@ -190,8 +195,8 @@ impl Progress {
     pub(crate) fn set_committed(&self, index: RaftIndex) {
         self.committed.store(index.0, Ordering::Release);
     }
-    pub(crate) fn set_applied(&self, index: RaftIndex, term: Term, revision: i64) {
-        *self.position.lock() = (index, term, revision);
+    pub(crate) fn set_applied(&self, index: RaftIndex, term: Term, revision: i64, consistent_index: RaftIndex) {
+        *self.position.lock() = ((index, term, revision), consistent_index.max(index));
         self.applied_term.store(term.0, Ordering::Release);
         self.applied.store(index.0, Ordering::Release);
     }

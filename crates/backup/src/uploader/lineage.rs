@@ -363,16 +363,15 @@ impl Uploader {
 
     /// Saves how far the current history is known to be this member's, and since when the backup lags.
     pub(super) fn remember(&mut self) {
-        let mut state = self.state.clone();
         let tracked = self.current.and_then(|name| self.histories.get(&name));
-        if let Some(Tracked { history, .. }) = tracked.filter(|tracked| tracked.verdict == Verdict::Own) {
-            state.verified = Some(Bookmark::new(history.name, history.tip()));
-        }
-        state.complete_until = self.lag_origin();
         // Until a new target works, the file must keep describing the previous one.
-        if state != self.state && state.verified.is_some() {
-            self.state = state.clone();
-            self.effects.push(Effect::Save(state));
+        let Some(history) = tracked.filter(|tracked| tracked.verdict == Verdict::Own).map(|own| &own.history) else {
+            return;
+        };
+        let (verified, origin) = (Some(Bookmark::new(history.name, history.tip())), Some(self.lag_origin()));
+        if verified != self.state.verified || origin != self.state.complete_until {
+            (self.state.verified, self.state.complete_until) = (verified, origin);
+            self.effects.push(Effect::Save(self.state.clone()));
         }
     }
 }

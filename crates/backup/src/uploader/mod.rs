@@ -213,8 +213,13 @@ impl Uploader {
     }
 
     pub fn observe(&mut self, observation: &Observation) {
+        self.observe_with(observation, observation.applied.index);
+    }
+
+    /// For a database that may be ahead of the applied index: the observed revision is that at `consistent_index`.
+    pub fn observe_with(&mut self, observation: &Observation, consistent_index: u64) {
         (self.rank, self.is_alone) = (observation.rank, observation.is_alone);
-        self.timeline.observe(observation);
+        self.timeline.observe(observation, consistent_index);
     }
 
     /// The member is shutting down: upload what is missing, whatever its rank.

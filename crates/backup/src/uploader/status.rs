@@ -6,6 +6,9 @@ use super::timeline::millis;
 use super::tracked::Tracked;
 use super::{Position, Status, Uploader};
 
+/// In milliseconds.
+const ORIGIN_PRECISION: u64 = 5000;
+
 impl Uploader {
     pub fn status(&self) -> Status {
         let tracked = self.tracked();
@@ -42,15 +45,14 @@ impl Uploader {
         }
     }
 
-    /// The value for `State::complete_until`.
-    pub(super) fn lag_origin(&self) -> Option<u64> {
-        match self.complete_until() {
-            Some(until) => Some(self.timeline.started() + millis(until)),
-            None => self
-                .state
-                .complete_until
-                .or((self.timeline.applied() > 0).then(|| self.timeline.started())),
-        }
+    /// The value for `State::complete_until`. Small changes are left out, because each costs two syncs.
+    pub(super) fn lag_origin(&self) -> u64 {
+        let (started, saved) = (self.timeline.started(), self.state.complete_until);
+        let origin = match self.complete_until() {
+            Some(until) => started + millis(until),
+            None => saved.map_or(started, |saved| saved.min(started)),
+        };
+        saved.filter(|saved| saved.abs_diff(origin) < ORIGIN_PRECISION).unwrap_or(origin)
     }
 
     fn complete_until(&self) -> Option<Duration> {
@@ -119,6 +121,9 @@ mod tests {
         member.restart(MINUTE);
         (0..50).for_each(|_| member.step());
         assert_eq!(behind(&member), 5);
+        member.restart(MINUTE);
+        member.step();
+        assert_eq!(behind(&member), 65);
     }
 
     #[test]

@@ -14,6 +14,8 @@ const MAX_STEPS: usize = 16;
 
 struct Sample {
     mark: Mark,
+    /// The index at which the mark's revision is exact. It exceeds the mark's own during a replay of the WAL.
+    consistent_index: u64,
     observed: Duration,
     /// The mark's entries were acknowledged after this time.
     since: Option<Duration>,
@@ -33,7 +35,7 @@ pub fn millis(time: Duration) -> u64 {
 }
 
 impl Timeline {
-    pub fn observe(&mut self, observation: &Observation) {
+    pub fn observe(&mut self, observation: &Observation, consistent_index: u64) {
         let Observation { at, wall, applied, .. } = *observation;
         if self.clock.is_some() && self.wall(at).abs_diff(wall) > MIN_STEP {
             self.steps.push((self.wall(at), wall));
@@ -51,7 +53,12 @@ impl Timeline {
                 steps: std::mem::take(&mut self.steps),
             };
             let (observed, since) = (at, self.confirmed);
-            self.samples.push_back(Sample { mark, observed, since });
+            self.samples.push_back(Sample {
+                mark,
+                consistent_index,
+                observed,
+                since,
+            });
             if self.samples.len() > MAX_MARKS {
                 self.thin();
             }
@@ -90,8 +97,9 @@ impl Timeline {
     pub fn lowest_revision(&self, index: u64) -> i64 {
         let at = self.samples.partition_point(|sample| sample.mark.index <= index);
         let around = self.samples.range(at.saturating_sub(1)..).take(2);
-        let bound = |Sample { mark, .. }: &Sample| {
-            Some(mark.revision?.saturating_sub_unsigned(mark.index.saturating_sub(index)))
+        let bound = |sample: &Sample| {
+            let later_entries = sample.consistent_index.saturating_sub(index);
+            Some(sample.mark.revision?.saturating_sub_unsigned(later_entries))
         };
         around.filter_map(bound).max().unwrap_or(0)
     }
@@ -134,14 +142,17 @@ mod tests {
 
     fn observe(timeline: &mut Timeline, second: u64, wall: u64, index: u64, is_confirmed: bool) {
         let at = Duration::from_secs(second);
-        timeline.observe(&Observation {
-            at,
-            wall: wall * 1000,
-            applied: Position { index, revision: 1 },
-            confirmed: is_confirmed.then_some(at),
-            rank: 0,
-            is_alone: true,
-        });
+        timeline.observe(
+            &Observation {
+                at,
+                wall: wall * 1000,
+                applied: Position { index, revision: 1 },
+                confirmed: is_confirmed.then_some(at),
+                rank: 0,
+                is_alone: true,
+            },
+            index,
+        );
     }
 
     #[test]
@@ -161,15 +172,19 @@ mod tests {
     #[test]
     fn a_revision_between_samples_is_never_overstated() {
         let mut timeline = Timeline::default();
-        for (index, revision) in [(10, 7), (20, 11)] {
-            timeline.observe(&Observation {
-                at: Duration::from_secs(index),
-                wall: index * 1000,
-                applied: Position { index, revision },
-                confirmed: None,
-                rank: 0,
-                is_alone: true,
-            });
+        // At first, the database is ahead.
+        for (index, revision) in [(6, 7), (20, 11)] {
+            timeline.observe(
+                &Observation {
+                    at: Duration::from_secs(index),
+                    wall: index * 1000,
+                    applied: Position { index, revision },
+                    confirmed: None,
+                    rank: 0,
+                    is_alone: true,
+                },
+                index.max(10),
+            );
         }
         assert_eq!([8, 10, 15, 18, 20].map(|index| timeline.lowest_revision(index)), [5, 7, 7, 9, 11]);
     }

@@ -95,13 +95,8 @@ pub fn list(url: &str, format: Format) -> Result<String, Failure> {
 /// The time and revision of the newest restorable entry, as far as object names show them.
 fn end(history: &History) -> Option<(Moment, Option<i64>)> {
     let (snapshot, index) = (history.snapshots.last()?, history.restorable()?);
-    let has_summary = |last: &SegmentObject| last.summary().is_some();
-    if !history
-        .segments
-        .iter()
-        .rfind(|segment| segment.last == index)
-        .is_some_and(has_summary)
-    {
+    let last = history.segments.iter().rfind(|segment| segment.last == index);
+    if last.and_then(SegmentObject::summary).is_none() {
         return Some((snapshot.taken, (index == snapshot.index).then_some(snapshot.revision)));
     }
     let revision = history.revision_bound(index)?;
@@ -110,9 +105,15 @@ fn end(history: &History) -> Option<(Moment, Option<i64>)> {
         summary if summary.revision <= revision => Some(summary.times.1),
         summary => (summary.times.0 < summary.times.1).then_some(summary.times.0),
     };
-    let is_replayed = |segment: &&SegmentObject| (snapshot.index..=index).contains(&segment.last);
-    let time = history.segments.iter().rev().filter(is_replayed).find_map(complete_at);
-    Some((time.map_or(snapshot.taken, Moment::rounded_up), Some(revision)))
+    let replayed = history
+        .segments
+        .iter()
+        .filter(|segment| (snapshot.index..=index).contains(&segment.last));
+    let dated = replayed.filter_map(|segment| Some((segment.last, complete_at(segment)?)));
+    let time = dated
+        .max_by_key(|(last, _)| *last)
+        .map_or(snapshot.taken, |(_, time)| Moment::rounded_up(time));
+    Some((time, Some(revision)))
 }
 
 fn row(target: &Target, history: &History) -> Result<Row, Failure> {
@@ -177,17 +178,15 @@ mod tests {
 
     use super::*;
 
-    /// The segments follow a snapshot of revision 5 at index 10. Each has its last index, its revision and the seconds
-    /// of its first and last mark.
-    fn end_of(segments: &[(u64, i64, u64, u64)]) -> (u64, Option<i64>) {
+    /// The segments follow a snapshot of revision 5 at index 10. Each has its first and last index, its revision and the
+    /// seconds of its first and last mark.
+    fn end_of(segments: &[(u64, u64, i64, u64, u64)]) -> (u64, Option<i64>) {
         let mut names = vec![format!("snapshot-{:016x}-19700101T000001Z-r5-{:016x}-c1.db", 10, 0)];
-        let mut first = 11;
-        for (last, revision, from, to) in segments {
+        for (first, last, revision, from, to) in segments {
             names.push(format!(
                 "log-{first:016x}-{last:016x}-{0:016x}-{0:016x}-r{revision}-t{from}000-{to}000-c1",
                 0
             ));
-            first = last + 1;
         }
         let items: Vec<Item> = names.into_iter().map(|name| Item { name, size: 1 }).collect();
         let name = HistoryName::parse("5f1c9e0a7b3d2c48-19700101T000000Z").unwrap();
@@ -197,10 +196,15 @@ mod tests {
 
     #[test]
     fn a_partly_uploaded_backlog_ends_before_its_mark() {
-        assert_eq!(end_of(&[(20, 12, 2, 3)]), (3, Some(12)));
-        assert_eq!(end_of(&[(20, 12, 2, 3), (25, 81, 9, 9)]), (3, Some(17)));
-        assert_eq!(end_of(&[(20, 12, 2, 3), (25, 81, 4, 9), (30, 81, 9, 9)]), (4, Some(22)));
-        assert_eq!(end_of(&[(20, 81, 9, 9)]), (1, Some(15)));
-        assert_eq!(end_of(&[(20, 81, 9, 9), (90, 81, 9, 9)]), (9, Some(81)));
+        assert_eq!(end_of(&[(11, 20, 12, 2, 3)]), (3, Some(12)));
+        assert_eq!(end_of(&[(11, 20, 12, 2, 3), (21, 25, 81, 9, 9)]), (3, Some(17)));
+        assert_eq!(end_of(&[(11, 20, 12, 2, 3), (21, 25, 81, 4, 9), (26, 30, 81, 9, 9)]), (4, Some(22)));
+        assert_eq!(end_of(&[(11, 20, 81, 9, 9)]), (1, Some(15)));
+        assert_eq!(end_of(&[(11, 20, 81, 9, 9), (21, 90, 81, 9, 9)]), (9, Some(81)));
+    }
+
+    #[test]
+    fn of_overlapping_segments_the_one_that_reaches_furthest_counts() {
+        assert_eq!(end_of(&[(11, 20, 12, 2, 3), (21, 25, 17, 4, 5), (11, 30, 22, 2, 8)]), (8, Some(22)));
     }
 }

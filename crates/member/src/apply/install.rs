@@ -52,7 +52,7 @@ impl Applier {
         let cluster = &self.parts.cluster;
         outcome.removed_self |= cluster.is_removed(cluster.local_id());
         outcome.applied = index;
-        self.parts.progress.set_applied(index, term, self.parts.writer.revision());
+        self.publish_position();
         Ok(())
     }
 

@@ -106,7 +106,9 @@ pub struct Applier {
 impl Applier {
     pub fn new(parts: Parts) -> Applier {
         let (index, term) = parts.snapshot;
-        parts.progress.set_applied(index, term, parts.writer.revision());
+        parts
+            .progress
+            .set_applied(index, term, parts.writer.revision(), parts.consistent_index);
         let mut applier = Applier {
             last: parts.snapshot,
             unpublished: 0,
@@ -192,7 +194,14 @@ impl Applier {
                 self.load_quotas(true);
             }
         }
-        self.parts.progress.set_applied(index, term, self.parts.writer.revision());
+        self.publish_position();
+    }
+
+    fn publish_position(&self) {
+        let (parts, (index, term)) = (&self.parts, self.last);
+        parts
+            .progress
+            .set_applied(index, term, parts.writer.revision(), parts.consistent_index);
     }
 
     fn check_storage_version(&mut self, now: Duration) -> Result<(), ApplyError> {

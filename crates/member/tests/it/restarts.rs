@@ -53,6 +53,18 @@ fn a_clean_stop_is_trusted_once() {
     assert!(!start(&disk.kill(), 3).parts.notes.contains(&Note::CleanStop));
 }
 
+#[test]
+fn until_the_log_is_replayed_the_revision_belongs_to_a_later_index_than_the_applied_one() {
+    let disk = SimDisk::new();
+    let mut node = start(&disk, 1);
+    put(&mut node, 5, 10);
+    let (last, _, revision) = node.parts.progress.position();
+    node.stop().expect("stops");
+    let node = Node::open(&disk.dyn_disk(), &config(), 2 << 20).expect("opens");
+    let ((applied, _, reopened), consistent_index) = node.parts.progress.position_and_consistent_index();
+    assert_eq!((applied < last, reopened, consistent_index), (true, revision, last));
+}
+
 /// As when etcd or a tool runs in between, neither of which removes the clean-stop record.
 #[test]
 fn a_failed_sync_of_another_process_voids_a_clean_stop() {

@@ -25,7 +25,8 @@ const MEMORY_BUDGET: u64 = 192 << 20;
 type SnapshotWaiter = oneshot::Sender<Result<(), String>>;
 
 pub enum Input {
-    Observed(Observation),
+    /// With the database's consistent index.
+    Observed(Observation, u64),
     Finished(Lane, Result<Response, String>),
     Snapshot(SnapshotWaiter),
     Stop,
@@ -126,7 +127,9 @@ impl Driver {
 
     fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Observed(observation) => self.uploader.observe(&observation),
+            Input::Observed(observation, consistent_index) => {
+                self.uploader.observe_with(&observation, consistent_index)
+            }
             Input::Finished(lane, result) => self.uploader.finish(self.handle.started.elapsed(), lane, result),
             Input::Snapshot(waiter) => {
                 self.handle.observe(&self.node, None);

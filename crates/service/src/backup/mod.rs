@@ -124,19 +124,20 @@ impl Handle {
     }
 
     fn observe(&self, node: &Node, confirmed: Option<Duration>) -> Position {
-        let (index, _, revision) = node.progress().position();
+        let ((index, _, revision), consistent_index) = node.progress().position_and_consistent_index();
         let (index, members) = (index.0, node.cluster().members());
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let ids = members.iter().map(|member| member.id);
         let applied = Position { index, revision };
-        self.send(Input::Observed(Observation {
+        let observation = Observation {
             at: self.started.elapsed(),
             wall: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX),
             applied,
             confirmed,
             rank: uploader::rank(node.member_id().0, node.progress().leader(), ids),
             is_alone: members.len() == 1,
-        }));
+        };
+        self.send(Input::Observed(observation, consistent_index.0));
         applied
     }
 }

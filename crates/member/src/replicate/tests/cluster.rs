@@ -134,7 +134,7 @@ impl TestCluster {
             Effect::Apply(_) if self.not_applying[at] => {}
             Effect::Apply(entries) => {
                 let Committed { index: last, term, .. } = *entries.last().unwrap();
-                self.members[at].progress.set_applied(last, term, 0);
+                self.members[at].progress.set_applied(last, term, 0, last);
                 let (changes, requests): (Vec<_>, Vec<_>) =
                     entries.into_iter().partition(|entry| entry.kind == EntryKind::ConfChange);
                 let change =
