@@ -79,7 +79,7 @@ func large(r run) []figure {
 	p := c.loadPods()
 	concurrently(32, rate*period, func(int) { check(p.update(m.client) == nil, "an update failed") })
 	revision := func() int64 { return must(m.client.Get(background, "compact_rev_key")).Header.Revision }
-	var events, failed atomic.Int64
+	var events, failed, waiting atomic.Int64
 	watches := r.number("watches")
 	for range watches {
 		watch(c.connect(m), "/registry/pods/", &events)
@@ -99,6 +99,9 @@ func large(r run) []figure {
 	total := c.measure(func() {
 		atRate(rate, r.duration(), func() bool { return true }, func(_ int, due time.Time) {
 			defer updates.since(due)
+			// Each holds its value, so a member that has stalled or was killed would exhaust the host's memory.
+			check(waiting.Add(1) <= int64(60*rate), "a minute of updates is waiting: the member does not keep up")
+			defer waiting.Add(-1)
 			if p.update(m.client) != nil {
 				failed.Add(1)
 			}
