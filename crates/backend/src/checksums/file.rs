@@ -104,10 +104,10 @@ impl Rewrite {
     fn flush(&mut self) -> io::Result<Frames> {
         self.is_created = true;
         let create = || {
-            Frames::create(
-                self.disk.open(&self.temporary, OpenMode::CreateIfMissing(0o600))?,
-                self.has_outlines,
-            )
+            // A leftover file can hold frames of commits that a power loss undid. If it were only truncated, the next
+            // power loss could bring them back, and later commits can have the same fingerprints.
+            remove(&self.disk, &self.temporary)?;
+            Frames::create(self.disk.open(&self.temporary, OpenMode::CreateNew(0o600))?, self.has_outlines)
         };
         let mut frames = self.frames.take().map_or_else(create, Ok)?;
         frames.append(&std::mem::take(&mut self.frame))?;

@@ -127,9 +127,8 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Empties the file, and writes the header.
+    /// Writes the header to an empty file.
     pub fn create(file: Box<dyn DiskFile>, has_outlines: bool) -> io::Result<Frames> {
-        file.set_len(0)?;
         file.write_at(if has_outlines { HEADER } else { HEADER_1 }, 0)?;
         Ok(Frames {
             file,

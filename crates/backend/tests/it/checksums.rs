@@ -6,7 +6,7 @@ use std::path::Path;
 use api::{RaftIndex, Revision, Term};
 use backend::{Backend, BackendError, Batch, Bucket, Checksums, Committer, Options, RevisionKey, Unusable};
 use world::Disk;
-use world::sim::{EIO, Fate, Fault, SimDisk};
+use world::sim::{Change, EIO, Fate, Fault, SimDisk};
 
 pub const DB: &str = "/db";
 pub const SUMS: &str = "/checksums";
@@ -153,6 +153,31 @@ fn the_file_survives_a_kill_and_no_crash_looks_like_damage() {
         );
         assert!(fault != Fault::Kill || backend.rebuilt_checksums().is_none(), "call {call}");
     }
+}
+
+#[test]
+fn frames_from_before_a_power_cut_do_not_return_after_the_next() {
+    let grant = |disk: &SimDisk, index: u64| {
+        let ((backend, mut committer), mut batch) = (open(disk), Batch::new());
+        batch.put(Bucket::Lease, vec![1], index.to_string());
+        batch.set_consistent_index(RaftIndex(index), Term(1));
+        backend.append(batch);
+        committer.commit().unwrap();
+    };
+    let disk = SimDisk::new();
+    grant(&disk, 1);
+    let abandoned = disk.read_file(Path::new(SUMS)).unwrap();
+
+    // The power cut undid that commit and the file's rename. Another commit now gets the same fingerprint.
+    let disk = SimDisk::new();
+    disk.install_file(Path::new("/checksums.tmp"), &abandoned).unwrap();
+    grant(&disk, 2);
+    let disk = disk.crash_with(&mut |unsynced| match unsynced.change {
+        Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. } => Fate::Kept,
+        _ => Fate::Lost,
+    });
+    let (backend, _) = open(&disk);
+    assert_eq!((backend.damage(), backend.consistent_index()), (None, RaftIndex(2)));
 }
 
 #[test]
