@@ -10,6 +10,10 @@ const SLOWER_FACTOR: u64 = 4;
 /// The margin for the disk and the CPU, in tenths of a heartbeat interval.
 const MARGIN_TENTHS: u32 = 3;
 
+fn is_far_longer(delay_us: u64, other_us: u64, margin: Duration) -> bool {
+    other_us <= delay_us / SLOWER_FACTOR && delay_us - other_us >= micros(margin)
+}
+
 #[derive(Debug, Default)]
 struct Mean {
     sum: Duration,
@@ -70,7 +74,8 @@ impl Pace {
     }
 
     /// `others` are the speeds of the other voters that are heard. Returns whether to sync the WAL: a suspect disk needs
-    /// a measurement in each period, also without writes.
+    /// a measurement in each period, also without writes. The disks that it is compared with need new ones too, or one
+    /// fast sync before an idle time would count for all of that time.
     pub fn tick(&mut self, seen: &Observation, lag: Duration, others: impl Iterator<Item = Speed> + Clone) -> bool {
         self.scheduling.add(seen.scheduling_delay);
         self.elapsed += self.tick;
@@ -78,14 +83,14 @@ impl Pace {
             return false;
         }
         self.elapsed = Duration::ZERO;
+        let sync_us = self.syncs.take();
         self.speed = Speed {
-            sync_us: self.syncs.take().unwrap_or(self.speed.sync_us),
+            sync_us: sync_us.unwrap_or(self.speed.sync_us),
             scheduling_us: self.scheduling.take().unwrap_or_default(),
             lag_us: micros(lag),
         };
         let is_slower = |delay: fn(&Speed) -> u64, margin: Duration| {
-            let own = delay(&self.speed);
-            let is_faster = |other: &Speed| delay(other) <= own / SLOWER_FACTOR && own - delay(other) >= micros(margin);
+            let is_faster = |other: &Speed| is_far_longer(delay(&self.speed), delay(other), margin);
             others.clone().filter(is_faster).count() >= seen.quorum()
         };
         let margin = self.tick * MARGIN_TENTHS / 10;
@@ -96,6 +101,8 @@ impl Pace {
             (Cause::Lagging, is_slower(|speed| speed.lag_us, self.election)),
         ];
         let is_disk_suspect = cause[1].1;
+        let is_suspect = |other: Speed| is_far_longer(other.sync_us, self.speed.sync_us, margin);
+        let is_old_reference = sync_us.is_none() && others.clone().any(is_suspect);
         let cause = cause.into_iter().find_map(|(cause, is_slower)| is_slower.then_some(cause));
         self.score = match cause {
             Some(_) => self.slow_periods.min(self.score + 1),
@@ -106,6 +113,6 @@ impl Pace {
             score if score == self.slow_periods => cause,
             _ => self.slowness,
         };
-        is_disk_suspect || self.slowness == Some(Cause::SlowDisk)
+        is_disk_suspect || is_old_reference || self.slowness == Some(Cause::SlowDisk)
     }
 }

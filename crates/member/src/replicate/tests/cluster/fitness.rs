@@ -329,6 +329,18 @@ fn a_slow_member_steps_aside_and_recovers_in_an_idle_cluster() {
 }
 
 #[test]
+fn a_disk_is_not_compared_with_old_syncs_of_an_idle_cluster() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    cluster.gray.sync_time[0] = SECOND / 10;
+    cluster.run(3 * SECOND);
+    cluster.gray.is_idle = true;
+    cluster.run(2 * SECOND);
+    cluster.gray.sync_time.fill(SECOND / 10);
+    cluster.run(60 * SECOND);
+    cluster.assert_no_action();
+}
+
+#[test]
 fn a_leader_that_waits_for_a_cpu_steps_aside() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
     cluster.members[0].progress.note_scheduling_delay(SECOND / 20);
