@@ -12,7 +12,7 @@ const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
 const SAMPLE_BYTES: usize = 16 << 10;
 
 /// Only heavy writes yield a body of this size. A thread gets at least this much.
-const HEAVY_BYTES: usize = 4 << 20;
+pub const HEAVY_BYTES: usize = 4 << 20;
 
 /// `None` if compression saves nothing, as with values that Kubernetes has encrypted.
 pub fn compress(body: &[u8], threads: usize) -> Option<Vec<u8>> {

@@ -1,8 +1,10 @@
 //! The content of a segment: two lines of text (the format, then a JSON header), the entries, and a CRC-32C.
 
 use std::io::Read;
+use std::thread;
 
 use api::pb::raftpb::{Entry, EntryType};
+use aws_lc_rs::digest::{Context, SHA256};
 use flate2::read::GzDecoder;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -34,20 +36,24 @@ impl Point {
     /// The point after the next entry.
     #[must_use]
     pub fn after(self, entry: &Entry) -> Point {
-        let mut hash = Sha256::new();
+        let mut hash = Context::new(&SHA256);
         let index = self.index + 1;
         for number in [self.hash, index, entry.term.unwrap_or(0), entry.r#type.unwrap_or(0) as u64] {
-            hash.update(number.to_be_bytes());
+            hash.update(&number.to_be_bytes());
         }
         hash.update(entry.data.as_deref().unwrap_or_default());
-        let hash = short_hash(hash);
+        let hash = shorten(hash.finish().as_ref());
         Point { index, hash }
     }
 }
 
 /// The first eight bytes of a SHA-256.
 pub fn short_hash(hash: Sha256) -> u64 {
-    u64::from_be_bytes(hash.finalize()[..8].try_into().expect("a SHA-256 digest has at least 8 bytes"))
+    shorten(&hash.finalize())
+}
+
+fn shorten(digest: &[u8]) -> u64 {
+    u64::from_be_bytes(*digest.first_chunk().expect("a SHA-256 digest has at least 8 bytes"))
 }
 
 /// Whether an entry is unique to its cluster. Requests have IDs that include the time; a leader's empty entries and
@@ -63,10 +69,10 @@ impl Segment {
     }
 
     pub(crate) fn encode_on(self, threads: usize, from: Point, clock: u64) -> (String, Point, Vec<u8>) {
-        let end = self.entries.iter().fold(from, Point::after);
         // Each entry has a length in front, and up to three fields that the WAL may omit.
         let mut body = Vec::with_capacity(self.entries.iter().map(|entry| entry.encoded_len() + 10).sum());
-        self.entries.into_iter().for_each(|entry| segment_v1::encode(&entry, &mut body));
+        self.entries.iter().for_each(|entry| segment_v1::encode(entry, &mut body));
+        let (end, compressed) = hash_and_compress(from, self.entries, &body, threads);
         let times = || self.marks.iter().filter(|mark| mark.index > from.index).flat_map(Mark::times);
         let summary = Summary {
             hash_before: from.hash,
@@ -75,7 +81,6 @@ impl Segment {
             times: (times().min().unwrap_or(0), times().max().unwrap_or(0)),
             clock,
         };
-        let compressed = gzip::compress(&body, threads);
         let header = Header {
             bytes: body.len() as u64,
             gzip: compressed.is_some(),
@@ -129,6 +134,22 @@ impl Segment {
     }
 }
 
+/// The running hash cannot be split, and without SHA instructions it takes as long as compression. Under heavy writes,
+/// the two therefore run at once.
+fn hash_and_compress(from: Point, entries: Vec<Entry>, body: &[u8], threads: usize) -> (Point, Option<Vec<u8>>) {
+    thread::scope(|scope| {
+        let compress = || gzip::compress(body, threads);
+        let is_parallel = threads > 1 && body.len() >= gzip::HEAVY_BYTES;
+        let started = is_parallel.then(|| thread::Builder::new().spawn_scoped(scope, compress));
+        let end = entries.into_iter().fold(from, |point, entry| point.after(&entry));
+        match started {
+            Some(Ok(thread)) => (end, thread.join().expect("compression does not panic")),
+            // At the limit on threads, the backup is slower but still complete.
+            Some(Err(_)) | None => (end, compress()),
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,6 +181,14 @@ mod tests {
             assert!(bytes.len() < 500, "{} bytes", bytes.len());
             assert_eq!(Segment::decode(&object, &bytes), Ok(segment));
         }
+    }
+
+    #[test]
+    fn threads_change_neither_the_name_nor_the_entries() {
+        let (segment, expected, _) = encoded(&vec![7; gzip::HEAVY_BYTES]);
+        let (name, _, bytes) = segment.clone().encode_on(2, Point { index: 6, hash: 1 }, 0);
+        assert_eq!(name, expected.file);
+        assert!(bytes.len() < gzip::HEAVY_BYTES && Segment::decode(&expected, &bytes) == Ok(segment));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 use crate::segment_v1::Damage;
 use crate::target::Upload;
@@ -38,7 +38,7 @@ impl From<io::Error> for SnapshotError {
 /// The snapshot is corrupt, or reading or `consume` failed.
 pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<u64, SnapshotError> {
     let mut buffer = vec![0; CHUNK + HASH_BYTES];
-    let (mut hash, mut image, mut held) = (Sha256::new(), 0, 0);
+    let (mut hash, mut image, mut held) = (Context::new(&SHA256), 0, 0);
     loop {
         let read = match from.read(&mut buffer[held..]) {
             Ok(0) => break,
@@ -59,7 +59,7 @@ pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()
     if held < HASH_BYTES || image == 0 || !image.is_multiple_of(SECTOR) {
         return damage("is truncated");
     }
-    if hash.finalize()[..] != buffer[..HASH_BYTES] {
+    if *hash.finish().as_ref() != buffer[..HASH_BYTES] {
         return damage("is corrupt: the hash is wrong");
     }
     Ok(image)
@@ -68,12 +68,15 @@ pub fn read(from: &mut dyn Read, consume: &mut dyn FnMut(&[u8]) -> io::Result<()
 /// Writes a snapshot: the image, followed by its hash.
 pub struct Writer {
     to: Box<dyn Upload>,
-    hash: Sha256,
+    hash: Context,
 }
 
 impl Writer {
     pub fn new(to: Box<dyn Upload>) -> Writer {
-        Writer { to, hash: Sha256::new() }
+        Writer {
+            to,
+            hash: Context::new(&SHA256),
+        }
     }
 
     /// Appends the next chunk of the image.
@@ -88,7 +91,7 @@ impl Writer {
     /// # Errors
     /// The upload failed.
     pub fn finish(mut self) -> io::Result<()> {
-        self.to.write_all(&self.hash.finalize())?;
+        self.to.write_all(self.hash.finish().as_ref())?;
         self.to.finish()
     }
 }

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::{Code, Status};
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use client::Client;
 use compat::cobra::Values;
 use compat::zap::{Level, field};
 use compat::{errno, output, sizes};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use crate::endpoint::duration_text;
@@ -193,7 +193,7 @@ async fn receive(client: &Client, senders: [mpsc::Sender<Bytes>; 2]) -> Result<(
 
 /// Whether the stream ends with the SHA-256 of all preceding bytes.
 fn ends_with_its_hash(mut chunks: mpsc::Receiver<Bytes>) -> bool {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     // The last `HASH_BYTES` so far are held back, because they are the checksum if the stream ends here.
     let mut tail: Vec<u8> = Vec::new();
     while let Some(chunk) = chunks.blocking_recv() {
@@ -204,7 +204,7 @@ fn ends_with_its_hash(mut chunks: mpsc::Receiver<Bytes>) -> bool {
         tail.drain(..from_tail);
         tail.extend_from_slice(&chunk[from_chunk..]);
     }
-    tail.len() == HASH_BYTES && hash.finalize()[..] == tail[..]
+    tail.len() == HASH_BYTES && hash.finish().as_ref() == tail
 }
 
 /// A file that has the suffix `.part` until it is complete. A destination that is not a regular file, such as a pipe or
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn hash_is_verified_for_any_chunk_size() {
         let content = [7; 100];
-        let snapshot = [&content[..], &Sha256::digest(content)].concat();
+        let snapshot = [&content[..], digest::digest(&SHA256, &content).as_ref()].concat();
         let checked = |bytes: &[u8], chunk: usize| {
             let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
             bytes

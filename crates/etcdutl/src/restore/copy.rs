@@ -4,7 +4,7 @@ use std::io;
 use std::sync::mpsc;
 use std::thread;
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{Context, SHA256};
 use world::DiskFile;
 
 use crate::Failure;
@@ -41,14 +41,14 @@ pub fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> Result<[u8; 32]
 
 /// Hashes a file from its start, up to each offset of `ends` in turn, so that it can follow a writer.
 pub fn hash(file: &dyn DiskFile, ends: impl Iterator<Item = u64>) -> io::Result<[u8; 32]> {
-    let (mut hash, mut chunk, mut at) = (Sha256::new(), vec![0; HASH_CHUNK_BYTES], 0);
+    let (mut hash, mut chunk, mut at) = (Context::new(&SHA256), vec![0; HASH_CHUNK_BYTES], 0);
     for end in ends {
         while at < end {
             let chunk = &mut chunk[..(end - at).min(HASH_CHUNK_BYTES as u64) as usize];
             file.read_exact_at(chunk, at)?;
-            hash.update(&*chunk);
+            hash.update(chunk);
             at += chunk.len() as u64;
         }
     }
-    Ok(hash.finalize().into())
+    Ok(hash.finish().as_ref().try_into().expect("a SHA-256 digest has 32 bytes"))
 }

@@ -7,13 +7,13 @@ use api::limits::SNAPSHOT_CHUNK_BYTES;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::{Code, MemberId, Status};
+use aws_lc_rs::digest::{Context, SHA256};
 use backend::ReadView;
 use bytes::Bytes;
 use compat::sizes;
 use http2::Encoded;
 use member::apply::Response;
 use member::propose::Body;
-use sha2::{Digest, Sha256};
 use telemetry::log::{self, field};
 
 use super::decode;
@@ -186,7 +186,7 @@ struct SnapshotReader {
     view: ReadView,
     version: String,
     offset: u64,
-    hash: Sha256,
+    hash: Context,
     is_done: bool,
 }
 
@@ -196,7 +196,7 @@ impl SnapshotReader {
             view: node.backend().view(),
             version: storage_version(node),
             offset: 0,
-            hash: Sha256::new(),
+            hash: Context::new(&SHA256),
             is_done: false,
         }
     }
@@ -209,7 +209,7 @@ impl SnapshotReader {
         let remaining = self.view.image_size() - self.offset;
         let blob = if remaining == 0 {
             self.is_done = true;
-            self.hash.finalize_reset().to_vec()
+            self.hash.clone().finish().as_ref().to_vec()
         } else {
             let mut chunk = vec![
                 0;
