@@ -70,11 +70,13 @@ pub(crate) struct Journal {
 /// # Errors
 /// From the disk.
 pub fn remove(disk: &DynDisk, path: &Path) -> io::Result<()> {
-    if disk.exists(path)? {
-        disk.remove_file(path)?;
-        disk.sync_name(path)?;
-    }
-    Ok(())
+    unlink(disk, path)?;
+    // Also if it was missing: a killed process may have removed it without a sync.
+    disk.sync_name(path)
+}
+
+fn unlink(disk: &DynDisk, path: &Path) -> io::Result<()> {
+    if disk.exists(path)? { disk.remove_file(path) } else { Ok(()) }
 }
 
 /// A new file under a temporary name. Dropping it removes the file: on a full disk, the WAL and the database need the
@@ -106,7 +108,7 @@ impl Rewrite {
         let create = || {
             // A leftover file can hold frames of commits that a power loss undid. If it were only truncated, the next
             // power loss could bring them back, and later commits can have the same fingerprints.
-            remove(&self.disk, &self.temporary)?;
+            unlink(&self.disk, &self.temporary)?;
             Frames::create(self.disk.open(&self.temporary, OpenMode::CreateNew(0o600))?, self.has_outlines)
         };
         let mut frames = self.frames.take().map_or_else(create, Ok)?;
@@ -182,9 +184,13 @@ impl Journal {
             }
         }
         let (last, end) = last.filter(|(frame, _)| frame.fingerprint == fingerprint).ok_or(Unusable::Stale)?;
-        if end.len < file_len && !is_read_only {
-            // The next commit may have the same fingerprint as the one that did not complete.
-            file.set_len(end.len).and_then(|()| file.sync_data()).map_err(unusable)?;
+        if !is_read_only {
+            // The next commit may have the same fingerprint as one that did not complete. A killed process may have
+            // cut off that frame without a sync.
+            if end.len < file_len {
+                file.set_len(end.len).map_err(unusable)?;
+            }
+            file.sync_data().map_err(unusable)?;
         }
         deleted.sort_unstable();
         let has_outlines = reader.has_outlines;

@@ -155,29 +155,59 @@ fn the_file_survives_a_kill_and_no_crash_looks_like_damage() {
     }
 }
 
-#[test]
-fn frames_from_before_a_power_cut_do_not_return_after_the_next() {
-    let grant = |disk: &SimDisk, index: u64| {
-        let ((backend, mut committer), mut batch) = (open(disk), Batch::new());
-        batch.put(Bucket::Lease, vec![1], index.to_string());
-        batch.set_consistent_index(RaftIndex(index), Term(1));
-        backend.append(batch);
-        committer.commit().unwrap();
-    };
-    let disk = SimDisk::new();
-    grant(&disk, 1);
-    let abandoned = disk.read_file(Path::new(SUMS)).unwrap();
+/// Commits of this kind get the same fingerprint, whatever the index.
+fn grant((backend, mut committer): (Backend, Committer), index: u64) {
+    let mut batch = Batch::new();
+    batch.put(Bucket::Lease, vec![1], index.to_string());
+    batch.set_consistent_index(RaftIndex(index), Term(1));
+    backend.append(batch);
+    committer.commit().unwrap();
+}
 
-    // The power cut undid that commit and the file's rename. Another commit now gets the same fingerprint.
+/// The checksum file of a new database whose first commit a power cut has undone.
+fn abandoned_file() -> Vec<u8> {
     let disk = SimDisk::new();
-    disk.install_file(Path::new("/checksums.tmp"), &abandoned).unwrap();
-    grant(&disk, 2);
+    grant(open(&disk), 1);
+    disk.read_file(Path::new(SUMS)).unwrap()
+}
+
+fn assert_another_commit_survives_a_power_cut(disk: &SimDisk) {
+    grant(open(disk), 2);
     let disk = disk.crash_with(&mut |unsynced| match unsynced.change {
         Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. } => Fate::Kept,
         _ => Fate::Lost,
     });
     let (backend, _) = open(&disk);
     assert_eq!((backend.damage(), backend.consistent_index()), (None, RaftIndex(2)));
+}
+
+#[test]
+fn an_abandoned_frame_does_not_return_from_the_temporary_file() {
+    let disk = SimDisk::new();
+    disk.install_file(Path::new("/checksums.tmp"), &abandoned_file()).unwrap();
+    assert_another_commit_survives_a_power_cut(&disk);
+}
+
+#[test]
+fn an_abandoned_frame_does_not_return_after_a_kill_during_startup() {
+    for call in 1..20 {
+        let disk = SimDisk::new();
+        drop(open_with(&disk, false).unwrap());
+        disk.install_file(Path::new(SUMS), &abandoned_file()).unwrap();
+        disk.fault_at(disk.calls() + call, Fault::Kill);
+        drop(open_with(&disk, true));
+        let disk = disk.kill();
+        disk.clear_faults();
+        assert_another_commit_survives_a_power_cut(&disk);
+    }
+}
+
+#[test]
+fn a_removal_that_a_kill_interrupted_becomes_durable() {
+    let disk = filled();
+    disk.remove_file(Path::new(SUMS)).unwrap();
+    backend::remove_checksums(&disk.dyn_disk(), Path::new(SUMS)).unwrap();
+    assert!(!disk.crash_losing_all().exists(Path::new(SUMS)).unwrap());
 }
 
 #[test]
