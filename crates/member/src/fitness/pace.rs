@@ -101,7 +101,11 @@ impl Pace {
             (Cause::Lagging, is_slower(|speed| speed.lag_us, self.election)),
         ];
         let is_disk_suspect = cause[1].1;
-        let is_suspect = |other: Speed| is_far_longer(other.sync_us, self.speed.sync_us, margin);
+        // Only a suspect measures again, so only then do these syncs end.
+        let is_suspect = |suspect: Speed| {
+            let is_faster = |other: &Speed| is_far_longer(suspect.sync_us, other.sync_us, margin);
+            is_faster(&self.speed) && 1 + others.clone().filter(is_faster).count() >= seen.quorum()
+        };
         let is_old_reference = sync_us.is_none() && others.clone().any(is_suspect);
         let cause = cause.into_iter().find_map(|(cause, is_slower)| is_slower.then_some(cause));
         self.score = match cause {

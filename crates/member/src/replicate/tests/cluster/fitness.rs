@@ -341,6 +341,18 @@ fn a_disk_is_not_compared_with_old_syncs_of_an_idle_cluster() {
 }
 
 #[test]
+fn an_idle_cluster_without_a_suspect_disk_does_not_sync() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    cluster.gray.sync_time[..2].fill(SECOND / 10);
+    cluster.run(3 * SECOND);
+    cluster.gray.is_idle = true;
+    cluster.run(5 * SECOND);
+    cluster.gray.sync_time.fill(1000 * SECOND);
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.gray.syncing.len(), 0);
+}
+
+#[test]
 fn a_leader_that_waits_for_a_cpu_steps_aside() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
     cluster.members[0].progress.note_scheduling_delay(SECOND / 20);
