@@ -96,6 +96,11 @@ impl Driver {
         })
     }
 
+    pub fn publish_first_status(&mut self, inputs: &Receiver<Input>) {
+        inputs.try_iter().for_each(|input| self.handle_input(input));
+        *self.handle.status.lock() = self.uploader.status();
+    }
+
     /// Runs until `Input::Stop`, and then until the last entries are uploaded, the target fails or the flush times out.
     pub fn run(mut self, inputs: &Receiver<Input>) {
         let mut stopped: Option<std::time::Instant> = None;

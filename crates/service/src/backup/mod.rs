@@ -92,10 +92,14 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
         status: Arc::default(),
         pinned: Arc::default(),
     };
+    let member_dir = settings.member_dir.clone();
+    let mut driver = Driver::new(&node, settings, handle.clone(), hold)?;
+    // The first status needs the saved state and the time, or it would hide the lag from before the restart.
+    handle.observe(&node, None);
+    driver.publish_first_status(&received);
     node.set_backup(handle.clone());
     tokio::spawn(sample(node.clone(), handle.clone()));
-    tokio::spawn(monitor(node.clone(), handle.clone(), settings.member_dir.clone()));
-    let driver = Driver::new(&node, settings, handle.clone(), hold)?;
+    tokio::spawn(monitor(node.clone(), handle.clone(), member_dir));
     host::threads::spawn("backup", move || {
         driver.run(&received);
         let _ = done.send(());
