@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use api::{Code, Error, MemberId, Status};
 use member::cluster::Member;
+use member::fitness::successor_wait;
 use member::lessor::call::RETRY_INTERVAL;
 use member::replicate::Input;
 use telemetry::log::{self, field};
@@ -157,7 +158,7 @@ impl Node {
 
     /// Shortly after an election, a voter qualifies only by having all committed entries, which a new one briefly ends.
     async fn find_successor(&self) -> Option<MemberId> {
-        let deadline = Instant::now() + self.limits.election / 5;
+        let deadline = Instant::now() + successor_wait(self.limits.election);
         loop {
             let (sender, successor) = oneshot::channel();
             self.raft.execute(RaftCommand::Successor(sender));

@@ -4,7 +4,7 @@ use api::pb::etcdserverpb::RequestHeader;
 
 use super::*;
 use crate::admission::{Content, Origin, Submission};
-use crate::fitness::{Cause, Delays, Settings, TransferCause, Verdict};
+use crate::fitness::{Cause, Delays, Settings, TransferCause, Verdict, successor_wait};
 use crate::propose::Body;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -302,6 +302,20 @@ fn a_hung_disk_stalls_its_member() {
             (Verdict::Stalled(Cause::WalStalled), causes)
         );
         assert_ne!(cluster.members[cluster.leader()].successor(), Some(MemberId(at as u64 + 1)));
+    }
+}
+
+#[test]
+fn a_stopping_leader_waits_for_the_next_report_of_a_voter_that_was_gone() {
+    for steps in 0..40 {
+        let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+        cluster.run(steps * STEP);
+        for input in [Input::PeerGone(MemberId(2)), Input::PeerGone(MemberId(3)), Input::Retire] {
+            cluster.step(0, input);
+        }
+        assert_eq!(cluster.members[0].successor(), None);
+        cluster.run(successor_wait(SECOND));
+        assert!(cluster.members[0].successor().is_some(), "after {steps} steps");
     }
 }
 
