@@ -88,6 +88,7 @@ impl Pace {
             sync_us: sync_us.unwrap_or(self.speed.sync_us),
             scheduling_us: self.scheduling.take().unwrap_or_default(),
             lag_us: micros(lag),
+            is_disk_suspect: false,
         };
         let is_slower = |delay: fn(&Speed) -> u64, margin: Duration| {
             let is_faster = |other: &Speed| is_far_longer(delay(&self.speed), delay(other), margin);
@@ -100,13 +101,8 @@ impl Pace {
             (Cause::SlowDisk, is_slower(|speed| speed.sync_us, margin)),
             (Cause::Lagging, is_slower(|speed| speed.lag_us, self.election)),
         ];
-        let is_disk_suspect = cause[1].1;
-        // Only a suspect measures again, so only then do these syncs end.
-        let is_suspect = |suspect: Speed| {
-            let is_faster = |other: &Speed| is_far_longer(suspect.sync_us, other.sync_us, margin);
-            is_faster(&self.speed) && 1 + others.clone().filter(is_faster).count() >= seen.quorum()
-        };
-        let is_old_reference = sync_us.is_none() && others.clone().any(is_suspect);
+        self.speed.is_disk_suspect = cause[1].1;
+        let is_old_reference = sync_us.is_none() && others.clone().any(|other| other.is_disk_suspect);
         let cause = cause.into_iter().find_map(|(cause, is_slower)| is_slower.then_some(cause));
         self.score = match cause {
             Some(_) => self.slow_periods.min(self.score + 1),
@@ -117,6 +113,6 @@ impl Pace {
             score if score == self.slow_periods => cause,
             _ => self.slowness,
         };
-        is_disk_suspect || is_old_reference || self.slowness == Some(Cause::SlowDisk)
+        self.speed.is_disk_suspect || is_old_reference || self.slowness == Some(Cause::SlowDisk)
     }
 }

@@ -76,6 +76,10 @@ pub(super) struct Speed {
     /// How long it has known of entries that it has not applied.
     #[prost(uint64, tag = "3")]
     pub lag_us: u64,
+    /// Its syncs were far slower than a quorum's, so it asks the other voters to measure theirs again. They cannot infer
+    /// that, because they may hear other members, or have another margin.
+    #[prost(bool, tag = "4")]
+    pub is_disk_suspect: bool,
 }
 
 /// The cluster's recent transfers. Every member repeats the newest record, so that the limits bind the next leader too.

@@ -344,14 +344,18 @@ fn a_slow_member_steps_aside_and_recovers_in_an_idle_cluster() {
 
 #[test]
 fn a_disk_is_not_compared_with_old_syncs_of_an_idle_cluster() {
-    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
-    cluster.gray.sync_time[0] = SECOND / 10;
-    cluster.run(3 * SECOND);
-    cluster.gray.is_idle = true;
-    cluster.run(2 * SECOND);
-    cluster.gray.sync_time.fill(SECOND / 10);
-    cluster.run(60 * SECOND);
-    cluster.assert_no_action();
+    // With the cut, only the suspect hears enough members to compare them.
+    for cut in [vec![], vec![(1, 2), (2, 1)]] {
+        let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+        cluster.gray.cut = cut;
+        cluster.gray.sync_time[0] = SECOND / 10;
+        cluster.run(3 * SECOND);
+        cluster.gray.is_idle = true;
+        cluster.run(2 * SECOND);
+        cluster.gray.sync_time.fill(SECOND / 10);
+        cluster.run(60 * SECOND);
+        cluster.assert_no_action();
+    }
 }
 
 #[test]
