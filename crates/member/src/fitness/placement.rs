@@ -390,9 +390,11 @@ impl Fitness {
         is_due.then_some(transfer)
     }
 
-    /// The best voter to take over from this leader, which is stopping. `None` if every voter is known to be unable.
+    /// The best voter to take over from this leader, which is stopping. `None` if every voter is known to be unable,
+    /// or if this member no longer leads: Raft would forward the transfer, which would depose the new leader.
     pub fn successor(&self, seen: &Observation) -> Option<MemberId> {
         self.best_voter(seen, |member, report| report.can_lead || member.matched >= seen.commit)
+            .filter(|_| seen.leader == self.id)
     }
 
     /// As [`Fitness::successor`], for a leader that is stalled or damaged: not a member that is known to be so too.

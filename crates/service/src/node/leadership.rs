@@ -131,7 +131,7 @@ impl Node {
     /// If this member is the leader, transfers leadership to the best other voter, if there is one. It precedes a
     /// shutdown or this member's removal.
     pub async fn transfer_leadership(&self) {
-        if self.progress().leader() != self.member_id().0 {
+        if !self.can_hand_over() {
             return;
         }
         let target = if self.steps_aside() {
@@ -140,7 +140,7 @@ impl Node {
             self.with_guards(|guards| guards.successor())
         };
         let Some(target) = target else {
-            if self.has_other_voters() {
+            if self.can_hand_over() {
                 log::warn("skipped the leadership transfer: no other voter is known to be able to lead", &[]);
             }
             return;
@@ -156,6 +156,10 @@ impl Node {
         }
     }
 
+    fn can_hand_over(&self) -> bool {
+        self.progress().leader() == self.member_id().0 && self.has_other_voters()
+    }
+
     /// Shortly after an election, a voter qualifies only by having all committed entries, which a new one briefly ends.
     async fn find_successor(&self) -> Option<MemberId> {
         let deadline = Instant::now() + successor_wait(self.limits.election);
@@ -163,7 +167,7 @@ impl Node {
             let (sender, successor) = oneshot::channel();
             self.raft.execute(RaftCommand::Successor(sender));
             let successor = successor.await.ok()?;
-            if successor.is_some() || !self.has_other_voters() || time_left(deadline).is_none() {
+            if successor.is_some() || !self.can_hand_over() || time_left(deadline).is_none() {
                 return successor;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -320,6 +320,15 @@ fn a_stopping_leader_waits_for_the_next_report_of_a_voter_that_was_gone() {
 }
 
 #[test]
+fn a_deposed_leader_names_no_successor() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    assert!(cluster.members[0].successor().is_some());
+    cluster.step(0, Input::TransferLeader(MemberId(2)));
+    cluster.run(SECOND);
+    assert_eq!((cluster.leader(), cluster.members[0].successor()), (1, None));
+}
+
+#[test]
 fn a_slow_member_steps_aside_and_recovers_in_an_idle_cluster() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
     cluster.gray.sync_time[0] = SECOND / 10;
