@@ -1,4 +1,4 @@
-//! Restarts after a clean shutdown, and after missing more entries than the leader keeps in memory.
+//! Restarts after a clean shutdown, an interrupted first start, and missing more entries than the leader keeps in memory.
 
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
@@ -44,4 +44,27 @@ async fn a_follower_catches_up_from_the_wal_unless_that_is_gone() {
         cluster.wait_for_convergence().await;
         assert_eq!(cluster.log(follower).contains("applying snapshot"), is_wal_lost);
     }
+}
+
+#[tokio::test]
+async fn members_that_were_killed_before_their_first_entry_start_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.leader().await;
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    for index in 0..3 {
+        cluster.kill(index);
+        let member = cluster.specs[index].data.join("member");
+        let metadata = wal::read(&disk, &member.join("wal"), &Default::default()).unwrap().metadata;
+        std::fs::remove_dir_all(&member).unwrap();
+        std::fs::create_dir_all(member.join("snap")).unwrap();
+        std::fs::write(member.join("unconfirmed"), "").unwrap();
+        wal::Wal::create(&disk, &member.join("wal"), &metadata.unwrap())
+            .unwrap()
+            .close()
+            .unwrap();
+    }
+    (0..3).for_each(|index| cluster.restart(index));
+    cluster.put(0, "first", "1").await;
+    assert_eq!(cluster.get(2, "first", false).await.as_deref(), Some("1"));
 }

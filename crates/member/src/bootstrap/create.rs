@@ -18,6 +18,16 @@ use super::{Config, OpenError, Unconfirmed, lost, refuse};
 use crate::cluster::{Member, MemberChange, id};
 use crate::repair::Evidence;
 
+const NO_INITIAL_CLUSTER: &str = "the first startup was interrupted, and needs --initial-cluster to continue";
+
+impl OpenError {
+    /// Whether the WAL has no entries yet, so that the caller must retry with [`Config::initial_cluster`]. It may leave
+    /// that empty beside a WAL, because a restart must not depend on the bootstrap flags or their DNS names.
+    pub fn needs_initial_cluster(&self) -> bool {
+        matches!(self, OpenError::Refused(text) if text == NO_INITIAL_CLUSTER)
+    }
+}
+
 /// Creates a new member's empty WAL, and returns the members that it must contact before its Raft log names any.
 ///
 /// [`finish`] adds the first entries of a new cluster, also after a power loss between the two calls. A joining
@@ -138,6 +148,9 @@ pub(super) fn finish(
     let is_new = log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 && log.start_found;
     if !is_new || database.backend.consistent_index().0 > 0 || joins(config) {
         return Ok(());
+    }
+    if config.initial_cluster.is_empty() {
+        return refuse(NO_INITIAL_CLUSTER);
     }
     let members = initial_members(config)?;
     // It joined with the cluster's original flags, and stopped before it received an entry.

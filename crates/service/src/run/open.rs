@@ -139,14 +139,9 @@ async fn open_or_heal(
 ) -> Result<(bootstrap::Opened, Option<Quarantine>), RunError> {
     let files = config.repair_files(disk);
     let (mut may_repair, mut may_join) = (!config.force_new_cluster, config.auto_join && !config.force_new_cluster);
-    if may_join {
-        if bootstrap::is_empty(disk, config)? {
-            may_join = false;
-            auto_join::negotiate(host, config, Data::None).await?;
-        } else if let Ok(initial) = prepared.configured_cluster() {
-            // A first start may have been interrupted.
-            config.initial_cluster = pairs(&initial);
-        }
+    if may_join && bootstrap::is_empty(disk, config)? {
+        may_join = false;
+        auto_join::negotiate(host, config, Data::None).await?;
     }
     loop {
         let opened = open_directory(disk, prepared, config, clock, peers).await;
@@ -232,6 +227,12 @@ async fn open_directory(
                 let checked = preflight::check_others_have_no_leader(peers, cluster, &others, timeout).await;
                 checked.map_err(RunError::Peers)?;
                 config.others_given_up = true;
+            }
+            Err(error) if error.needs_initial_cluster() => {
+                config.initial_cluster = pairs(&prepared.configured_cluster()?);
+                if config.initial_cluster.is_empty() {
+                    return Err(error.into());
+                }
             }
             other => return Ok(other?),
         }
