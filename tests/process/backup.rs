@@ -371,12 +371,8 @@ async fn recover_drops_backed_up_writes_only_on_request_and_retention_keeps_them
         until(has_expired, || member.log_text()).await;
     }
     assert_eq!(histories()[..old.len()], old);
-    assert!(
-        fixture
-            .restore("default", Until::Newest)
-            .unwrap_err()
-            .contains("more than one history")
-    );
+    let refusal = fixture.restore("default", Until::Newest).unwrap_err();
+    assert!(refusal.contains("more than one history"), "{refusal}\n{:#?}", histories());
     member.terminate();
     fs::rename(&spec.data, dir.path().join("moved")).unwrap();
     let again = recover_with(&disk(), &request, &Default::default(), log::nowhere).unwrap_err();

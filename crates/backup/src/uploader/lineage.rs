@@ -174,9 +174,10 @@ impl Uploader {
         }
     }
 
-    /// When this member may begin a history, if a listing after that time still shows none.
+    /// When this member may begin a history, if a listing after that time still shows none. An election must not move
+    /// it into the past, because another member may have begun one since the last listing.
     fn turn(&self) -> Duration {
-        self.searching_since + self.takeover() * self.rank
+        self.promoted_at.max(self.searching_since + self.takeover() * self.rank)
     }
 
     /// Ranks count from when there is a quorum. Otherwise all members would begin a history at that moment.
@@ -373,5 +374,31 @@ impl Uploader {
             (self.state.verified, self.state.complete_until) = (verified, origin);
             self.effects.push(Effect::Save(self.state.clone()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::State;
+    use crate::uploader::testing::Member;
+
+    #[test]
+    fn a_member_whose_rank_falls_lists_the_target_again_before_it_begins_a_history() {
+        let mut member = Member::new();
+        let first = member.uploader.current.unwrap();
+        let (path, aside) = (
+            member.directory.path().join(first.to_string()),
+            member.directory.path().join("aside"),
+        );
+        std::fs::rename(&path, &aside).unwrap();
+        (member.saved, member.rank) = (State::default(), 1);
+        member.restart(Duration::ZERO);
+        (0..5).for_each(|_| member.step());
+        // Another member begins it, and then wins an election.
+        std::fs::rename(&aside, &path).unwrap();
+        member.rank = 0;
+        (0..5).for_each(|_| member.step());
+        assert_eq!(member.uploader.current, Some(first));
     }
 }

@@ -144,6 +144,8 @@ pub struct Uploader {
     /// The time of the current step.
     now: Duration,
     rank: u32,
+    /// When the rank last fell.
+    promoted_at: Duration,
     is_alone: bool,
     is_stopping: bool,
     timeline: Timeline,
@@ -178,6 +180,7 @@ impl Uploader {
             state,
             now: Duration::ZERO,
             rank: 0,
+            promoted_at: Duration::ZERO,
             is_alone: false,
             is_stopping: false,
             timeline: Timeline::default(),
@@ -218,6 +221,9 @@ impl Uploader {
 
     /// For a database that may be ahead of the applied index: the observed revision is that at `consistent_index`.
     pub fn observe_with(&mut self, observation: &Observation, consistent_index: u64) {
+        if observation.rank < self.rank {
+            self.promoted_at = observation.at;
+        }
         (self.rank, self.is_alone) = (observation.rank, observation.is_alone);
         self.timeline.observe(observation, consistent_index);
     }

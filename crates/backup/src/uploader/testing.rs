@@ -40,11 +40,12 @@ pub struct Member {
     pub now: Duration,
     /// Each entry creates a revision.
     pub applied: u64,
+    pub rank: u32,
     pub upload: Option<TargetRequest>,
     /// When the process started, in milliseconds since 1970.
     started: u64,
     pub saved: State,
-    _directory: tempfile::TempDir,
+    pub directory: tempfile::TempDir,
 }
 
 impl Member {
@@ -65,10 +66,11 @@ impl Member {
             target: Target::open(&url).unwrap(),
             now: Duration::ZERO,
             applied: 1,
+            rank: 0,
             upload: None,
             started: 1_800_000_000_000,
             saved: State::default(),
-            _directory: directory,
+            directory,
         };
         assert_eq!(member.await_upload(), (1, 1));
         member.finish();
@@ -84,7 +86,7 @@ impl Member {
             wall: self.started + self.now.as_millis() as u64,
             applied: self.position(),
             confirmed: Some(self.now),
-            rank: 0,
+            rank: self.rank,
             is_alone: true,
         });
         for effect in self.uploader.step(self.now, &mut self.wal) {
