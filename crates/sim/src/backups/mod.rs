@@ -87,8 +87,8 @@ mod tests {
     #[test]
     #[ignore = "long"]
     fn invariants_hold_and_runs_are_deterministic() {
-        // The seeds after 40 are regression seeds for bugs in the uploader.
-        for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964, 18793]) {
+        // The seeds after 40 are regression seeds for bugs in the uploader or in the checks.
+        for seed in (1..=40).chain([242, 5784, 7468, 7791, 10655, 11964, 18793, 101137]) {
             run(seed, None, false).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
         assert_eq!(run(1, None, false), run(1, None, false));

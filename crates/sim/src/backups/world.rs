@@ -248,7 +248,17 @@ impl World {
             }
             let process = self.hosts[member].process.as_mut().expect("the member is running");
             match flight.result.take_if(|_| self.now >= flight.due) {
-                Some(result) => process.uploader.finish(process.uptime(self.now), flight.lane, result),
+                Some(result) => {
+                    // The object may be lost before this response, and an earlier audit cannot know that it should exist.
+                    if let (Request::Target(TargetRequest::Put { history, file, .. }), Ok(_)) =
+                        (&flight.request, &result)
+                        && self.ledger.last_loss.is_some_and(|at| self.now <= at + self.max_latency + TICK)
+                        && !self.bucket.objects().contains_key(&format!("{history}/{file}"))
+                    {
+                        self.ledger.last_loss = Some(self.now);
+                    }
+                    process.uploader.finish(process.uptime(self.now), flight.lane, result);
+                }
                 None => process.in_flight.push(flight),
             }
         }
