@@ -35,12 +35,6 @@ pub const DEFAULT_PRIORITY: u32 = 50;
 const ROUNDS_PER_ELECTION: u32 = 3;
 /// Without a sign of trouble, paths are checked once in this many election timeouts.
 const CALM_PATH_CHECK_ELECTIONS: u32 = 10;
-
-/// How long a leader that is stopping waits for a successor. It exceeds the time between two reports: a voter that has
-/// just restarted counts as gone until one arrives, and its first one is lost if no stream is open yet.
-pub fn successor_wait(election_timeout: Duration) -> Duration {
-    election_timeout / 2
-}
 /// A member is stalled after two election timeouts without progress, plus this multiple of the cluster's jitter. On
 /// links that lose a tenth of their packets, TCP's backoff alone causes gaps of that length.
 const JITTER_FACTOR: u32 = 12;
@@ -49,6 +43,12 @@ const MAX_PATIENCE_ELECTIONS: u32 = 15;
 const MAX_RELAPSES: u32 = 4;
 /// After this many election timeouts of fitness, a stall is no relapse.
 const RELAPSE_ELECTIONS: u32 = 60;
+
+/// How long a leader that is stopping waits for a successor. It exceeds the time between two reports: a voter that has
+/// just restarted counts as gone until one arrives, and its first one is lost if no stream is open yet.
+pub fn successor_wait(election_timeout: Duration) -> Duration {
+    election_timeout / 2
+}
 
 /// The settings of a member's [`Fitness`].
 #[derive(Clone, Copy, Debug)]
