@@ -21,22 +21,56 @@ def check_process_one(host):
         assert host.run(script, timeout=60) == "143\n", command
 
 
+def install(host):
+    """Also waits for the job that the package starts in the background."""
+    host.run("dpkg --install /lab/release/etcd-server_*.deb")
+    until("the package's job", lambda: not host.run("pgrep -f 'etcd-server[.]postinst|deb-systemd-[i]nvoke|^systemctl .*start'", check=False))
+
+
+def check_unconfigured(host):
+    for _ in ("first installation", "upgrade"):
+        install(host)
+        assert unit(host, "ActiveState") == ["inactive"], "an unconfigured member runs"
+        assert unit(host, "UnitFileState") == ["disabled"], "an unconfigured member would start at the next boot"
+        assert not host.run("ls /var/lib/etcd"), "an unconfigured member has written data"
+
+
+def check_upgrade_and_removal(host):
+    """The host's member is enabled and running, before and after."""
+    before = unit(host, "MainPID")
+    install(host)
+    assert unit(host, "ActiveState") == ["active"] and unit(host, "MainPID") != before, "an upgrade restarts a running member"
+    host.run("systemctl stop etcd")
+    install(host)
+    assert unit(host, "ActiveState") == ["inactive"], "an upgrade leaves a stopped member stopped"
+    host.run("systemctl start etcd; dpkg --remove etcd-server")
+    assert not host.run("pgrep -x etcd", check=False), "a removal stops the member"
+    install(host)
+    assert unit(host, "ActiveState") == ["active"], "an installation after a removal starts an enabled member"
+
+
 def package(lab, *_):
     hosts = [lab.add_host() for _ in range(3)]
+    # The first host is configured after the installation, and the others before it.
+    check_unconfigured(hosts[0])
     members = ",".join(f"{host.name}=http://{host.address}:2380" for host in hosts)
     for host in hosts:
         client, peer = (f"http://{host.address}:{port}" for port in (2379, 2380))
-        host.path("/etc/default").mkdir()
+        host.path("/etc/default").mkdir(exist_ok=True)
         host.path("/etc/default/etcd").write_text(
             f"ETCD_LISTEN_CLIENT_URLS={client},http://127.0.0.1:2379\nETCD_ADVERTISE_CLIENT_URLS={client}\n"
             f"ETCD_LISTEN_PEER_URLS={peer}\nETCD_INITIAL_ADVERTISE_PEER_URLS={peer}\nETCD_INITIAL_CLUSTER={members}\n"
             # As Kubespray sets them.
             "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=True\nETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n"
         )
+    hosts[0].run("systemctl enable --now --no-block etcd")
+    for host in hosts[1:]:
         host.run("dpkg --install /lab/release/etcd-server_*.deb")
     until("three ready units", lambda: all(unit(host, "ActiveState") == ["active"] for host in hosts))
     assert 'name="InitialCorruptCheck",stage="ALPHA"} 1' in hosts[0].run("curl -sf 127.0.0.1:2379/metrics")
+    assert all(unit(host, "UnitFileState") == ["enabled"] for host in hosts)
     hosts[0].run("etcdctl put key value")
+    check_upgrade_and_removal(hosts[0])
 
     hosts[1].run("systemctl kill --signal=KILL etcd")
     until("a restart", lambda: unit(hosts[1], "NRestarts") == ["1"] and unit(hosts[1], "ActiveState") == ["active"])
@@ -57,4 +91,4 @@ def package(lab, *_):
         assert unit(host, "ExecMainStatus") == ["0"] and "removed" in host.run("journalctl -u etcd")
     assert hosts[0].run("etcdctl get key --print-value-only") == "value\n"
     check_process_one(hosts[0])
-    say("the package starts, restarts after a kill, and stays stopped after a removal")
+    say("the package starts only a configured member, restarts it after an upgrade or a kill, and leaves it stopped after its removal")
