@@ -243,11 +243,11 @@ stage_encodings() {
   done
 }
 
-stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries" "root mount netns" \
-  "python3 ip jq openssl curl"
+stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
+  "python3 ip jq openssl curl pgrep"
 stage_manual() {
   timeout 120 tests/handbook/readme "$bin"
-  timeout 300 tests/handbook/operate "$bin"
+  timeout 300 tests/handbook/operate "$artifacts"
   timeout 300 tests/packaging/kubernetes "$bin"
 }
 
@@ -257,8 +257,9 @@ stage_console() { timeout 300 tests/console/run "$bin"; }
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
 stage_handbook() { timeout 600 tests/handbook/play "$bin" "$tool/faults"; }
 
-stage sites default test "failover, failback and switchover between two sites" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
-stage_sites() { timeout 600 tests/handbook/sites "$bin" "$tool/faults"; }
+stage sites default test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \
+  "python3 ip jq openssl curl pgrep"
+stage_sites() { timeout 600 tests/handbook/sites "$artifacts" "$tool/faults"; }
 
 stage migrate default test "migration from etcd 3.5 and back" "binaries tools etcd35" "root mount netns" "python3 ip jq openssl"
 stage_migrate() { timeout 600 tests/handbook/migrate "$bin" "$go35" "$tool/faults"; }

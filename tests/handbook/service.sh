@@ -1,6 +1,8 @@
 # What the pages expect of a host with etcd as a service: `sudo` and `systemctl`, and the commands that a page has.
 # shellcheck shell=bash
 
+handbook=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+
 block() { # PAGE HEADING NUMBER: a block of commands below a heading
   awk -v heading="$2" -v wanted="$3" '
     /^```/ { inside = /^```sh$/; if (inside && here) count++; next }
@@ -19,66 +21,71 @@ add_user_etcd() { # HOST
 
 serve_as_systemd() { # HOST FOLDER: /usr/local/bin is that folder there, with what stands for systemd
   inside "$1" mount --bind "$2" /usr/local/bin
-  printf '%s' "$systemctl" >"$2/systemctl"
+  install "$handbook/systemctl" "$2"
   # shellcheck disable=SC2016
   printf '#!/bin/sh\nexec "$@"\n' >"$2/sudo"
-  chmod +x "$2"/{systemctl,sudo}
+  chmod +x "$2/sudo"
 }
 
-install_package() { # BIN HOST...: the binaries, paths, user and service of the Debian package
-  local host bin=$HANDBOOK_FOLDER/bin
-  mkdir "$bin"
-  install "$1"/{etcd,etcdctl,etcdutl} "$bin"
-  # What the unit does.
-  printf '#!/bin/bash\nset -a; ETCD_DATA_DIR=/var/lib/etcd/default\n. /etc/etcd/etcd.conf\nexec setpriv --reuid etcd --regid etcd --clear-groups etcd\n' \
-    >"$bin/serve"
-  chmod +x "$bin/serve"
+# Gives the host a private layer over each directory that apt and dpkg write to, and makes it look as if systemd ran there.
+prepare_for_packages() { # HOST
+  [[ -L /lib ]] || fail "/lib must be a link into /usr, or the package's unit would be installed on this machine"
+  mkdir "$HANDBOOK_FOLDER/$1".{layers,bin}
+  # shellcheck disable=SC2016 # The inner shell expands these.
+  inside "$1" bash -ec '
+    mount -t tmpfs none "$1"
+    cd "$1"
+    # The host has an empty /var/lib, which a bind mount of /var leaves out.
+    mkdir var
+    mount --bind /var var
+    for lower in /usr var/lib/dpkg var/cache var/log; do
+      name=${lower##*/} target=/${lower#/}
+      mkdir -p "$name".{upper,work} "$target"
+      mount -t overlay -o "lowerdir=$lower,upperdir=$name.upper,workdir=$name.work" overlay "$target"
+    done
+    mount -t tmpfs none /run
+    mkdir -p /run/systemd/system /var/lib/apt/lists/partial
+    # apt runs maintainer scripts without /usr/local/bin in PATH.
+    install "$2" /usr/bin/systemctl
+    # A container image forbids packages to start services.
+    rm -f /usr/sbin/policy-rc.d
+    # This machine may have an etcd of its own.
+    dpkg --purge etcd-server etcd-client >/dev/null 2>&1
+    rm -rf /etc/etcd /etc/default/etcd' prepare "$HANDBOOK_FOLDER/$1.layers" "$handbook/systemctl" || fail "cannot prepare $1"
+  serve_as_systemd "$1" "$HANDBOOK_FOLDER/$1.bin"
+  ln -s "$1.etc/etcd/log" "$HANDBOOK_FOLDER/$1.log"
+}
+
+install_package() { # RELEASE HOST...: follows Install with the files of packaging/release, and then does what a reboot would
+  local host pid pids=() verify install page=$handbook/../../docs/getting-started/install.md
+  verify=$(block "$page" Install 1)
+  install=$(block "$page" "Debian package" 1)
+  mkdir /mnt/release
+  cp "$1"/{SHA256SUMS,etcd-server_*.deb} /mnt/release
   for host in "${@:2}"; do
-    serve_as_systemd "$host" "$bin"
-    add_user_etcd "$host"
-    inside "$host" bash -ec '
-      mkdir -p /etc/etcd; install -d -o etcd -g etcd -m 700 /var/lib/etcd; echo serve >/etc/etcd/command'
-    ln -s "$host.etc/etcd/log" "$HANDBOOK_FOLDER/$host.log"
+    {
+      prepare_for_packages "$host"
+      on "$host" "set -e; cd /mnt/release; $verify; $install" "Setting up etcd-server"
+    } &
+    pids+=($!)
+  done
+  for pid in "${pids[@]}"; do wait "$pid" || fail "the installation"; done
+  # The package starts services in the background, and an operator is slower than that.
+  while pgrep -f 'etcd-server[.]postinst|deb-systemd-invoke' >/dev/null; do sleep 0.1; done
+  for host in "${@:2}"; do on "$host" "if systemctl is-enabled etcd; then systemctl start etcd; fi"; done
+}
+
+deploy_step() { block "$handbook/../../docs/getting-started/deploy.md" Deploy "$1"; } # NUMBER
+
+expect_one_cluster() { # of the first three hosts
+  local n from
+  on etcd1 "etcdctl endpoint status -w json | jq -c '{
+    members: [.[].Status.header.member_id] | unique | length,
+    leaders: map(select(.Status.leader == .Status.header.member_id)) | length}'" '^\{"members":3,"leaders":1\}$'
+  for from in 1 2 3; do
+    on "etcd$from" "ETCDCTL_ENDPOINTS=https://192.168.1.1$from:2379 etcdctl put written-at etcd$from" OK
+    for n in 1 2 3; do
+      on "etcd$n" "ETCDCTL_ENDPOINTS=https://192.168.1.1$n:2379 etcdctl get written-at --print-value-only" "^etcd$from$"
+    done
   done
 }
-
-# Starts the command in /etc/etcd/command, and comes back when the member says that it serves, as for a unit of `Type=notify`.
-systemctl='#!/usr/bin/env python3
-import os, signal, socket, subprocess, sys, time
-
-def stop():
-    try:
-        pid = int(open("/var/lib/etcd.pid").read())
-        os.kill(pid, signal.SIGTERM)
-    except (FileNotFoundError, ProcessLookupError):
-        return
-    while os.path.exists(f"/proc/{pid}"): time.sleep(0.01)
-
-def mask(): open("/etc/etcd/masked", "w").close()
-def unmask():
-    if os.path.exists("/etc/etcd/masked"): os.remove("/etc/etcd/masked")
-
-def start():
-    if os.path.exists("/etc/etcd/masked"): sys.exit("Unit etcd.service is masked.")
-    ear = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-    ear.bind("\0etcd")
-    ear.settimeout(60)
-    words = open("/etc/etcd/command").read().split()
-    log = open("/etc/etcd/log", "a")
-    # Of nobody: whoever ends it need not be who started it.
-    if os.fork():
-        assert b"READY=1" in ear.recv(4096)
-        return
-    os.setsid()
-    ear.close()
-    for stream in (1, 2): os.dup2(log.fileno(), stream)
-    member = subprocess.Popen(words, env={**os.environ, "NOTIFY_SOCKET": "@etcd"}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    open("/var/lib/etcd.pid", "w").write(str(member.pid))
-    member.wait()
-
-deeds = {"stop": [stop], "start": [start], "restart": [stop, start], "mask --now": [mask, stop], "unmask": [unmask]}
-verb = " ".join(sys.argv[1:-1])
-if verb not in deeds or sys.argv[-1] != "etcd":
-    sys.exit(f"no such command here: {sys.argv}")
-for deed in deeds[verb]: deed()
-'
