@@ -297,7 +297,6 @@ stage_failover() {
 stage gray default alone "members that half work, with etcd's Go client" "binaries tools go-tools" "root mount netns tun" "ip"
 stage_gray() {
   local ours=$bin/etcd,$bin/etcd,$bin/etcd pid pids=()
-  # The target is a grace period of 5 s. This checks only that the failures end.
   local gray=(timeout 300 "$tool/gray" -faults "$tool/faults" -strict -grace 10s -duration 3s)
   "${gray[@]}" -members "$ours" link isolated hung-disk & pids+=($!)
   "${gray[@]}" -members "$ours" -tls large-in leader-large-out leader-hung-disk & pids+=($!)
