@@ -22,7 +22,7 @@ var (
 	installed  = flag.String("installed", "", "the directory in which tests/differential/run has installed the clients")
 	clientList = flag.String("clients", "", "comma-separated clients; empty means all")
 	runs       = flag.Int("runs", 3, "how often each system gets each fault")
-	parallel   = flag.Int("parallel", 7, "how many clusters run at once")
+	parallel   = flag.Int("parallel", 6, "how many clusters run at once")
 	strict     = flag.Bool("strict", false, "exit with status 1 if a cell is worse than etcd's")
 	logDir     = flag.String("logs", "", "keep the logs of members, proxies and clients in this directory")
 	workerID   = flag.Int("worker", 0, "internal: run the trials that arrive on standard input")
