@@ -55,7 +55,7 @@ pub struct Prepared {
 }
 
 impl PrepareJob {
-    /// Creates the file, either sparse or zero-filled and synced.
+    /// Creates the file, either allocated or zero-filled and synced.
     ///
     /// # Errors
     /// On an I/O error. It is not fatal: the WAL then creates the segment itself when it needs one.
@@ -70,7 +70,9 @@ impl PrepareJob {
 
     fn write(&self, disk: &DynDisk) -> Result<Prepared, WalError> {
         if !self.zero_fill {
-            return prepare_sparse(disk, self.path.clone(), self.bytes);
+            let prepared = prepare_sparse(disk, self.path.clone(), self.bytes)?;
+            prepared.file.allocate(0, self.bytes);
+            return Ok(prepared);
         }
         let file = open_empty(disk, &self.path)?;
         for from in (0..self.bytes).step_by(SYNC_BYTES as usize) {

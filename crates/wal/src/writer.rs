@@ -219,18 +219,20 @@ impl Wal {
         self.segments.drain(..keep_from);
     }
 
-    /// Returns a job that preallocates the next segment, once the current one is half full. The caller runs it on
-    /// another thread, and passes the result to [`Wal::prepared`]. At most one job is outstanding.
+    /// Returns a job that preallocates the next segment. As in etcd, its space is reserved from the start, so that
+    /// another program that fills the disk does not stop the WAL at once. The caller runs the job on another thread, and
+    /// passes the result to [`Wal::prepared`]. At most one job is outstanding.
     pub fn segment_to_prepare(&mut self) -> Option<PrepareJob> {
-        if self.poisoned || !matches!(self.next, NextSegment::Idle) || self.written_to < self.options.segment_bytes / 2
-        {
+        if self.poisoned || !matches!(self.next, NextSegment::Idle) {
             return None;
         }
         self.next = NextSegment::Running;
+        // A process that has written little may never reach that segment.
+        let is_in_use = self.total_bytes >= self.options.segment_bytes / 2;
         Some(PrepareJob {
             path: self.next_tmp_path(),
             bytes: self.options.segment_bytes,
-            zero_fill: self.has_small_syncs(),
+            zero_fill: is_in_use && self.has_small_syncs(),
         })
     }
 
@@ -317,17 +319,17 @@ impl Wal {
         self.average_sync_bytes < SMALL_SYNC_BYTES
     }
 
-    /// Keeps zeros, or at least allocated blocks, on the disk ahead of the records.
+    /// Keeps allocated blocks on the disk ahead of the records, and zeros in them while syncs are small.
     fn fill_ahead(&mut self) -> Result<(), WalError> {
         if self.written_to <= self.filled_to {
             return Ok(());
         }
-        if !self.has_small_syncs() {
-            // All at once: with few extents, a sync has only the inode to journal.
+        // All at once: with few extents, a sync has only the inode to journal.
+        if !std::mem::replace(&mut self.is_allocated, true) {
             let rest = self.options.segment_bytes.saturating_sub(self.written_to);
-            if !std::mem::replace(&mut self.is_allocated, true) {
-                self.tail().file.allocate(self.written_to, rest);
-            }
+            self.tail().file.allocate(self.written_to, rest);
+        }
+        if !self.has_small_syncs() {
             return Ok(());
         }
         let to = (self.written_to + FILL_BYTES).min(self.options.segment_bytes);

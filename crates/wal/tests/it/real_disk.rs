@@ -115,15 +115,31 @@ fn segments_rotate_while_preallocation_is_pending() {
     assert_eq!(log.entries.len() as u64, index);
 }
 
+/// Another program may fill the disk at any time.
+#[test]
+fn the_current_and_the_next_segment_are_allocated_from_the_first_write() {
+    use std::os::unix::fs::MetadataExt;
+    let temp = tempfile::tempdir().unwrap();
+    let disk: DynDisk = Arc::new(OsDisk::without_sync());
+    let options = Options { segment_bytes: 8 << 20 };
+    let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
+    append(&mut log, 1);
+    let job = log.segment_to_prepare().expect("a job");
+    log.prepared(job.run(&disk));
+    for name in [wal::segments(&disk, temp.path()).unwrap()[0].to_string(), "0.tmp".to_owned()] {
+        let file = std::fs::metadata(temp.path().join(&name)).unwrap();
+        assert!(file.len() == options.segment_bytes && file.blocks() * 512 >= file.len(), "{name}");
+    }
+}
+
 #[test]
 fn next_segment_is_zero_filled_only_for_small_syncs() {
-    use std::os::unix::fs::MetadataExt;
     for (entries_per_sync, is_filled) in [(1, true), (10, false)] {
         let temp = tempfile::tempdir().unwrap();
         let disk: DynDisk = Arc::new(OsDisk::without_sync());
         let options = Options { segment_bytes: 8 << 20 };
         let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
-        let job = loop {
+        while log.total_bytes() < options.segment_bytes / 2 {
             let entries: Vec<Entry> = (1..=entries_per_sync).map(|n| entry(log.last_index() + n)).collect();
             log.append(&WalBatch {
                 entries: &entries,
@@ -131,12 +147,8 @@ fn next_segment_is_zero_filled_only_for_small_syncs() {
             })
             .unwrap();
             log.sync().unwrap();
-            if let Some(job) = log.segment_to_prepare() {
-                break job;
-            }
-        };
-        log.prepared(job.run(&disk));
-        let next = std::fs::metadata(temp.path().join("0.tmp")).unwrap();
-        assert_eq!((next.len(), next.blocks() * 512 >= next.len()), (options.segment_bytes, is_filled));
+        }
+        let job = format!("{:?}", log.segment_to_prepare());
+        assert!(job.contains(&format!("zero_fill: {is_filled}")), "{job}");
     }
 }
