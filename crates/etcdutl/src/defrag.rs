@@ -67,6 +67,10 @@ fn rewrite(disk: &DynDisk, db: &Db, new: &Path, path: &Path) -> Result<u64, Fail
         .map_err(|error| files::open_failure(&error, new))?
         .size();
     let dir = path.parent().unwrap_or(Path::new("."));
+    // Two defragmentations can give different data the same fingerprint, so these checksums could pass for current.
+    let checksums = dir.with_file_name("checksums");
+    backend::remove_checksums(disk, &checksums)
+        .map_err(|error| Failure::new(compat::errno::at_path("remove", &checksums, &error)))?;
     disk.rename(new, path)
         .and_then(|()| disk.sync_dir(dir))
         .map_err(|error| Failure::new(compat::errno::at_path("rename", new, &error)))?;

@@ -51,6 +51,10 @@ pub trait Disk: Send + Sync + 'static {
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// Whether the file at `path` was created after the last write to `other`. False if that is unknown.
+    fn is_created_after(&self, _path: &Path, _other: &Path) -> bool {
+        false
+    }
     /// The memory page size, which a new database uses as its page size.
     fn page_size(&self) -> usize;
 

@@ -100,6 +100,15 @@ impl Disk for OsDisk {
         path.try_exists()
     }
 
+    fn is_created_after(&self, path: &Path, other: &Path) -> bool {
+        let compare = || {
+            let (created, other) = (path.metadata()?.created()?, other.metadata()?);
+            // A copy can have the modification time of its source.
+            io::Result::Ok(created > other.modified()?.max(other.created()?))
+        };
+        compare().unwrap_or(false)
+    }
+
     fn page_size(&self) -> usize {
         rustix::param::page_size()
     }

@@ -1,5 +1,6 @@
 //! Uses the checksum file at startup: instead of a scan, to verify a scan, or not at all, and then rebuilds it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bolt::{Db, UsedPages};
@@ -38,9 +39,12 @@ impl Startup {
     pub fn begin(
         disk: &DynDisk,
         options: &Checksums,
+        database: &Path,
         base: &bolt::ReadTx,
         is_read_only: bool,
     ) -> Result<Startup, BackendError> {
+        // Before the load, which may shorten the file.
+        let is_replaced = disk.is_created_after(database, &options.path);
         let mut journal = Journal::new(disk, options);
         let mut used = None;
         let mut stored = journal.load(base, is_read_only).map(|(sums, pages)| {
@@ -51,10 +55,14 @@ impl Startup {
             let index = schema::read_applied(base)?.map_or(0, |(index, _)| index.0);
             let newest = open::newest_revision(base).ok().flatten().map(Position::of);
             used.take_if(|_| index != sums.consistent_index || newest != sums.table.last());
-            // Small or defragmented databases can share a fingerprint. One damaged place does not explain two differences.
-            if index != sums.consistent_index && (journal.was_ahead || newest != sums.table.last()) {
+            // Small or defragmented databases can share a fingerprint. One damaged place explains neither two
+            // differences, nor one in a database that a tool has created since.
+            let do_small_buckets_differ = || sum_small_buckets(base).map(|sum| sum != sums.small);
+            if index != sums.consistent_index && (journal.was_ahead || newest != sums.table.last())
+                || is_replaced && do_small_buckets_differ()?
+            {
                 stored = Err(Unusable::Stale);
-            } else if sum_small_buckets(base)? != sums.small {
+            } else if do_small_buckets_differ()? {
                 return Err(BackendError::Damaged(SMALL_BUCKETS_DIFFER.to_owned()));
             } else if let Some(bucket) = open::missing_buckets(base)?.first().map(|bucket| Bucket::title(*bucket)) {
                 return Err(BackendError::MissingBucket(bucket));

@@ -202,6 +202,41 @@ fn an_abandoned_frame_does_not_return_after_a_kill_during_startup() {
     }
 }
 
+/// etcd's own tools replace the database, and leave the checksum file.
+#[test]
+fn a_newer_database_with_the_same_fingerprint_makes_the_file_stale() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::without_sync());
+    let [database, other, sums] = ["db", "other", "checksums"].map(|name| dir.path().join(name));
+    let open = |path: &Path, has_checksums: bool| {
+        let checksums = has_checksums.then(|| Checksums {
+            path: sums.clone(),
+            ..checksums()
+        });
+        let opened = Backend::open(
+            &disk,
+            path,
+            Options {
+                checksums,
+                ..Options::default()
+            },
+        )
+        .unwrap();
+        opened.0.read_keys(&opened.0.view(), &mut |_, _| {}).unwrap();
+        opened
+    };
+    grant(open(&database, true), 1);
+    // File times are coarse.
+    while !disk.is_created_after(&other, &sums) {
+        let _ = std::fs::remove_file(&other);
+        grant(open(&other, false), 2);
+        other.metadata().unwrap().created().expect("the file system records creation times");
+    }
+    std::fs::rename(&other, &database).unwrap();
+    let (backend, _) = open(&database, true);
+    assert_eq!((backend.rebuilt_checksums(), backend.damage()), (Some(Unusable::Stale), None));
+}
+
 #[test]
 fn a_removal_that_a_kill_interrupted_becomes_durable() {
     let disk = filled();
