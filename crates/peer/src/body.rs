@@ -93,10 +93,16 @@ impl RequestBody {
     ///
     /// # Errors
     /// As for [`RequestBody::chunk`]; [`io::ErrorKind::FileTooLarge`] beyond the limit.
-    pub async fn read_all(mut self, limit: usize) -> io::Result<Bytes> {
+    pub async fn read_all(self, limit: usize) -> io::Result<Bytes> {
+        self.read_counting(limit, |_| ()).await
+    }
+
+    /// As [`RequestBody::read_all`], and calls `on_chunk` with the size of each chunk.
+    pub(crate) async fn read_counting(mut self, limit: usize, on_chunk: impl Fn(usize)) -> io::Result<Bytes> {
         let mut buffer = BytesMut::new();
         while let Some(chunk) = self.chunk().await {
             let chunk = chunk?;
+            on_chunk(chunk.len());
             if buffer.len() + chunk.len() > limit {
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, "http: request body too large"));
             }

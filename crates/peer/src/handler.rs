@@ -128,6 +128,9 @@ impl Transport {
         if let Err(reason) = self.check_compatibility(request.headers()) {
             return self.with_cluster_id(error_response(StatusCode::PRECONDITION_FAILED, reason));
         }
+        if request.uri().path() == parts::PROGRESS_PATH {
+            return self.with_cluster_id(text_response(StatusCode::OK, self.transfers.received_bytes().to_string()));
+        }
         self.add_remote_from(request.headers());
         self.with_cluster_id(self.process_parts_post(request).await)
     }

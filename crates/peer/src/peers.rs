@@ -1,6 +1,7 @@
 //! Per-destination state: a `Peer` routes messages to its streams or its pipeline, and a `Remote` has only a pipeline.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use api::MemberId;
 use api::pb::raftpb::{Message, MessageType};
@@ -31,6 +32,7 @@ pub(crate) struct Peer {
     /// Each open stream from the peer holds a clone, if the peer accepts notes.
     note_streams: Arc<()>,
     path_check_due: Arc<Notify>,
+    have_parts_failed: Arc<AtomicBool>,
     stop: watch::Sender<bool>,
     _tasks: [Task; 3],
 }
@@ -61,6 +63,7 @@ impl Peer {
         Peer {
             _tasks: [reader(StreamKind::MsgApp), reader(StreamKind::Message), Task::spawn(shared, probe)],
             path_check_due,
+            have_parts_failed: Arc::default(),
             shared: shared.clone(),
             id,
             pipeline,
@@ -131,6 +134,7 @@ impl Peer {
             peer: self.id,
             urls: self.urls.clone(),
             status: self.status.clone(),
+            have_parts_failed: self.have_parts_failed.clone(),
             stop: self.stop.subscribe(),
         }
     }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -152,6 +153,8 @@ pub(crate) struct SnapshotSender {
     pub peer: MemberId,
     pub urls: Arc<UrlPicker>,
     pub status: Arc<Status>,
+    /// The last transfer failed because its parts did not arrive, so the next one is a single stream, as in etcd.
+    pub have_parts_failed: Arc<AtomicBool>,
     /// Becomes true, or closes, when the peer is removed.
     pub stop: watch::Receiver<bool>,
 }
@@ -200,16 +203,21 @@ impl SnapshotSender {
 
     async fn post(&mut self, message: Message, mut image: Image) -> Result<u64, PostError> {
         if let Some(parts) = image.parts.take()
+            && !self.have_parts_failed.swap(false, Ordering::Relaxed)
             && let Some(sender) = PartsSender::begin((&self.shared, &self.urls), &message, image.size).await?
         {
             drop(image);
-            return sender.send(parts).await;
+            let sent = sender.send(parts).await;
+            let has_failed = matches!(sent, Err(PostError::NoResponse(_) | PostError::Status { .. }));
+            self.have_parts_failed.store(has_failed, Ordering::Relaxed);
+            return sent;
         }
         let timing = &self.shared.config.timing;
         let timeouts = Timeouts {
             dial: timing.dial,
             read: Some(timing.snapshot_answer),
-            write: Some(timing.post_answer),
+            // On a thin link, a full send buffer takes long to accept more.
+            write: Some(timing.snapshot_answer),
         };
         let mut head = BytesMut::new();
         put_stream_message(&message, &mut head);

@@ -12,4 +12,6 @@ pub(crate) use send::{Parts, PartsSender};
 
 /// A POST here begins a transfer. The later ones add its token to the path.
 pub(crate) const PATH: &str = "/raft/parts";
+/// A POST here returns the bytes of parts that have arrived. An earlier release takes it for an unknown transfer.
+pub(crate) const PROGRESS_PATH: &str = "/raft/parts/progress";
 const SIZE_HEADER: HeaderName = HeaderName::from_static("x-quorate-snapshot-size");

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::MemberId;
@@ -29,6 +29,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Transfers {
     newest: Mutex<Option<Transfer>>,
+    /// The bytes of all parts so far, also of incomplete ones. While it grows, a slow link still works.
+    received: Arc<AtomicU64>,
 }
 
 #[derive(Clone)]
@@ -46,21 +48,30 @@ pub(crate) struct PartsReader {
     pub size: u64,
     parts: mpsc::Receiver<Bytes>,
     is_complete: Arc<AtomicBool>,
+    received: Arc<AtomicU64>,
     idle_timeout: Duration,
 }
 
 impl PartsReader {
     pub async fn next(&mut self) -> Option<io::Result<Bytes>> {
-        match timeout(self.idle_timeout, self.parts.recv()).await {
-            Ok(Some(part)) => Some(Ok(part)),
-            Ok(None) if self.is_complete.load(Ordering::Acquire) => None,
-            Ok(None) => Some(Err(io::Error::other("the transfer was replaced or stopped"))),
-            Err(elapsed) => Some(Err(elapsed.into())),
+        loop {
+            let before = self.received.load(Ordering::Relaxed);
+            return match timeout(self.idle_timeout, self.parts.recv()).await {
+                Ok(Some(part)) => Some(Ok(part)),
+                Ok(None) if self.is_complete.load(Ordering::Acquire) => None,
+                Ok(None) => Some(Err(io::Error::other("the transfer was replaced or stopped"))),
+                Err(_) if self.received.load(Ordering::Relaxed) > before => continue,
+                Err(elapsed) => Some(Err(elapsed.into())),
+            };
         }
     }
 }
 
 impl Transfers {
+    pub fn received_bytes(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
     /// Ends a transfer that a leader of this term or an earlier one has not completed.
     pub fn abandon(&self, term: u64) {
         if let Some(transfer) = self.newest.lock().as_mut().filter(|transfer| transfer.term <= term) {
@@ -75,7 +86,8 @@ impl Transport {
         let (head, body) = request.into_parts();
         let token = head.uri.path().strip_prefix(PATH).and_then(|rest| rest.strip_prefix('/'));
         let limit = token.map_or(SNAPSHOT_MESSAGE_LIMIT as usize, |_| MAX_PART_BYTES);
-        let body = match body.read_all(limit).await {
+        let count = |bytes| _ = self.transfers.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        let body = match body.read_counting(limit, count).await {
             Ok(body) => body,
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
                 return error_response(StatusCode::PAYLOAD_TOO_LARGE, &error.to_string());
@@ -122,6 +134,7 @@ impl Transport {
             size,
             parts,
             is_complete,
+            received: self.transfers.received.clone(),
             idle_timeout,
         });
         self.shared.metrics.received_bytes(from, message_len(&message) as u64);

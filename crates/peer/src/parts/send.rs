@@ -10,9 +10,9 @@ use bytes::Bytes;
 use http::StatusCode;
 use tokio::time::Instant;
 
-use super::{PATH, SIZE_HEADER};
+use super::{PATH, PROGRESS_PATH, SIZE_HEADER};
 use crate::body::Body;
-use crate::client::{HttpClient, Timeouts};
+use crate::client::{HttpClient, Timeouts, Unanswered};
 use crate::codec::encode_message;
 use crate::hooks::Value;
 use crate::pipeline::{PostError, post_request};
@@ -43,6 +43,12 @@ pub(crate) struct PartsSender<'s> {
 fn client(shared: &Arc<Shared>) -> HttpClient {
     let timing = &shared.config.timing;
     let (dial, read, write) = (timing.dial, Some(timing.post_answer), Some(timing.post_answer));
+    HttpClient::new(shared.clone(), Timeouts { dial, read, write })
+}
+
+/// Behind a buffering relay, a part can take any time after its last write. [`PartsSender::stalled`] limits that.
+fn client_without_deadlines(shared: &Arc<Shared>) -> HttpClient {
+    let (dial, read, write) = (shared.config.timing.dial, None, None);
     HttpClient::new(shared.clone(), Timeouts { dial, read, write })
 }
 
@@ -103,7 +109,7 @@ impl<'s> PartsSender<'s> {
     }
 
     async fn send_some(&self, parts: &Parts, next: &AtomicUsize) -> Result<u64, PostError> {
-        let (mut client, mut sent) = (client(self.shared), 0);
+        let (mut client, mut sent) = (client_without_deadlines(self.shared), 0);
         while let Some(number) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < parts.count) {
             let read = parts.read.clone();
             let part = tokio::task::spawn_blocking(move || read(number))
@@ -115,13 +121,46 @@ impl<'s> PartsSender<'s> {
         Ok(sent)
     }
 
+    /// Completes when the peer cannot show that data has arrived lately, and no sooner than a POST would time out.
+    async fn stalled(&self) {
+        let interval = self.shared.config.timing.post_answer / 2;
+        tokio::time::sleep(interval).await;
+        let mut before = None;
+        loop {
+            let asked = tokio::time::timeout(interval, self.received_bytes());
+            let (received, ()) = tokio::join!(asked, tokio::time::sleep(interval));
+            let received = received.ok().flatten();
+            if received <= std::mem::replace(&mut before, received) {
+                return;
+            }
+        }
+    }
+
+    async fn received_bytes(&self) -> Option<u64> {
+        let (mut client, url) = (client(self.shared), self.urls.pick());
+        let request = post_request(self.shared, &url, PROGRESS_PATH, CONTENT_TYPE, Body::full(Bytes::new())).ok()?;
+        let (_, body) = client
+            .send(&url, request)
+            .await
+            .ok()
+            .filter(|(status, _)| *status == StatusCode::OK)?;
+        std::str::from_utf8(&body).ok()?.parse().ok()
+    }
+
     /// Repeats the request until the peer itself responds.
     async fn post(&self, client: &mut HttpClient, body: Bytes) -> Result<StatusCode, PostError> {
         let (mut first_failure, mut pause) = (None, self.shared.config.timing.redial);
         loop {
             let url = self.urls.pick();
             let request = post_request(self.shared, &url, &self.path, CONTENT_TYPE, Body::full(body.clone()))?;
-            let error = match client.send(&url, request).await {
+            let response = tokio::select! {
+                response = client.send(&url, request) => response,
+                () = self.stalled() => {
+                    client.disconnect();
+                    Err(Unanswered::Lost(io::Error::new(io::ErrorKind::TimedOut, "no more data reaches the peer")))
+                }
+            };
+            let error = match response {
                 Ok((status @ (StatusCode::NO_CONTENT | StatusCode::ACCEPTED), _)) => return Ok(status),
                 Ok((StatusCode::CONFLICT, reason)) => return Err(refusal(&reason)),
                 Ok((status, _)) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use api::MemberId;
 use api::pb::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
@@ -230,6 +231,63 @@ fn a_peer_without_parts_gets_the_whole_image() {
         drop(writer);
         assert!(outcome(&sender).await);
         assert_eq!(receiver.recorder.images.lock()[0].1, b"x");
+    });
+}
+
+#[test]
+fn parts_that_keep_failing_are_followed_by_the_whole_image() {
+    run(async {
+        let (sender, receiver) = (Member::start(1).await, Member::start(2).await);
+        // Only the offer passes.
+        through_proxy(&sender, &receiver, |first| {
+            (!first.starts_with(b"POST /raft/parts/")).then_some(u64::MAX)
+        })
+        .await;
+        drop(send_parts(&sender, receiver.id, |_| ()));
+        assert!(!outcome(&sender).await);
+        let writer = send_parts(&sender, receiver.id, |_| panic!("a part was read"));
+        writer.write(Bytes::from_static(b"x")).await.unwrap();
+        drop(writer);
+        assert!(outcome(&sender).await);
+        assert_eq!(receiver.recorder.images.lock()[0].1, b"x");
+    });
+}
+
+#[test]
+fn a_part_that_takes_longer_than_any_timeout_arrives_while_it_makes_progress() {
+    run(async {
+        let start = async |id| {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let shorten = |config: &mut peer::Config| {
+                (config.timing.post_answer, config.timing.snapshot_answer) =
+                    (Duration::from_secs(2), Duration::from_secs(2));
+            };
+            Member::start_with(listener, id, shorten).await
+        };
+        let (sender, receiver) = (start(1).await, start(2).await);
+        // The kernel buffers the whole part, and the relay passes it on in over 3 s.
+        let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.expect("a port"), receiver.address);
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        sender.transport.add_peer(receiver.id, &[url]).expect("a valid URL");
+        let relay = move |client: TcpStream| async move {
+            let (mut responses, mut server) = TcpStream::connect(target).await?.into_split();
+            let (mut requests, mut client) = client.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut responses, &mut client).await });
+            while tokio::io::copy(&mut (&mut requests).take(512), &mut server).await? > 0 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            io::Result::Ok(())
+        };
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client));
+            }
+        });
+        let (_writer, image) = image(1);
+        let message = snapshot_message(sender.id, receiver.id);
+        sender.transport.send_snapshot(message, image.with_parts(1, |_| Ok(chunk(0))));
+        assert!(outcome(&sender).await && !sender.recorder.has_line("retrying"));
+        assert!(receiver.recorder.images.lock()[0].1 == chunk(0));
     });
 }
 
