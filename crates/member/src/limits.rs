@@ -39,6 +39,8 @@ pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// So many consecutive purges are skipped to keep the Raft log for a snapshot's receiver. More are skipped only while
 /// the Raft log has grown by less than the snapshot's size.
 pub const MAX_SKIPPED_PURGES: u32 = 20;
+/// No purge is skipped unless a quarter of the WAL's file system is free, within these bounds.
+pub(crate) const WAL_RESERVE_BYTES: (u64, u64) = (256 << 20, 2 << 30);
 /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Applied entries between two disk snapshots (`--snapshot-count`).

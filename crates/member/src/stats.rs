@@ -35,6 +35,7 @@ pub struct Progress {
     fitness: Mutex<(Verdict, Outlook)>,
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
+    is_wal_disk_short: AtomicBool,
     /// The number of unapplied grants and revocations of each lease.
     pub(crate) lease_changes: Mutex<BTreeMap<i64, usize>>,
 }
@@ -168,6 +169,17 @@ impl Progress {
 
     pub(crate) fn scheduling_delay(&self) -> Duration {
         Duration::from_micros(self.scheduling_delay_us.load(Ordering::Relaxed))
+    }
+
+    /// The driver reports the free and the total bytes of the WAL's file system; zeros if it cannot measure them.
+    pub fn note_wal_space(&self, available: u64, total: u64) {
+        let (least, most) = crate::limits::WAL_RESERVE_BYTES;
+        self.is_wal_disk_short
+            .store(available < (total / 4).clamp(least, most), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_wal_disk_short(&self) -> bool {
+        self.is_wal_disk_short.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_failing_over(&self, failing_over: bool) {

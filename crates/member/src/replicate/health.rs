@@ -149,6 +149,14 @@ impl Replicator {
         }
     }
 
+    /// Whether the other voters have committed an entry that this leader has not synced. Without that proof, a successor
+    /// might need this member's disk for its election, and the cluster would have no leader until the stall ends.
+    pub(super) fn commits_without_own_wal(&self) -> bool {
+        self.node
+            .progress()
+            .any(|(id, own)| id == self.member.0 && own.matched < self.commit)
+    }
+
     /// Transfers leadership because a disk has stalled.
     pub(super) fn transfer_for_stalled_disk(&mut self, effects: &mut Effects) {
         let target = match self.fitness().filter(|fitness| fitness.steps_aside()) {

@@ -196,7 +196,7 @@ impl Replicator {
             Input::Wake => self.campaign_if_due(effects),
             Input::Unsent(message) => self.unsent(*message),
             Input::SnapshotTaken(bytes) => self.retention.allow(bytes),
-            Input::SnapshotSent(member, received) => self.snapshot_sent(member, received),
+            Input::SnapshotSent(member, received) => self.snapshot_sent(member, received, effects),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
             Input::WalRead(read, entries) => self.wal_read(read, entries),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
@@ -222,6 +222,11 @@ impl Replicator {
         ReplicationStatus::of(&self.node)
     }
 
+    /// Raft's status, in Go raft's JSON.
+    pub fn status_json(&self) -> String {
+        super::status::json(&self.node)
+    }
+
     fn tick(&mut self, effects: &mut Effects) {
         self.ticks += 1;
         effects.extend(self.reads.tick(self.intervals.read_retry).map(Effect::ReadLate));
@@ -238,7 +243,7 @@ impl Replicator {
                 mark(RecoveryPath::LeadershipGivenAway);
                 self.node.transfer_leader(target.0);
             }
-        } else if self.role == Role::Leader && stalled && try_again {
+        } else if self.role == Role::Leader && stalled && try_again && self.commits_without_own_wal() {
             self.transfer_for_stalled_disk(effects);
         } else {
             self.transfer_if_quarantined(effects);

@@ -1,9 +1,10 @@
 //! Decides how much of the applied Raft log stays in memory, and serves lagging followers from the WAL.
 //!
 //! Memory holds the newest entries, bounded by bytes. `--snapshot-catchup-entries` and the WAL's purging bound how far a
-//! follower may lag before it needs a snapshot.
+//! follower may lag before it needs a snapshot. For a snapshot's receiver, the leader postpones that purging, but only
+//! while the receiver makes progress and the leader's own disk has room.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::MemberId;
 use api::pb::raftpb::Entry;
@@ -20,8 +21,9 @@ pub(super) struct Retention {
     /// The receivers have had as long to install their snapshots as those took to verify and send.
     installed_by_tick: u64,
     keep_until_tick: u64,
-    /// Members that have received a snapshot, and are installing it or lack entries that have left memory.
-    catching_up: BTreeSet<u64>,
+    /// Members that have received a snapshot, and are installing it or lack entries that have left memory. Each has
+    /// the last index that it was known to hold.
+    catching_up: BTreeMap<u64, u64>,
     skipped_purges: u32,
     /// The bytes by which the WAL may still grow for them after [`MAX_SKIPPED_PURGES`]. Only a purge renews it.
     allowance: Option<u64>,
@@ -38,7 +40,7 @@ impl Retention {
             sending_since_tick: 0,
             installed_by_tick: 0,
             keep_until_tick: 0,
-            catching_up: BTreeSet::new(),
+            catching_up: BTreeMap::new(),
             skipped_purges: 0,
             allowance: None,
             reading: BTreeSet::new(),
@@ -104,28 +106,45 @@ impl Replicator {
         });
         self.node.storage_mut().loaded = loaded;
         self.keep_log_for_catching_up();
+        // Bounded, so that a member that never catches up cannot fill the leader's disk.
+        let is_within_limit = self.retention.skipped_purges < MAX_SKIPPED_PURGES || self.retention.allowance > Some(0);
+        let may_skip = self.keeps_log() && !self.progress.is_wal_disk_short();
         if !self.ticks.is_multiple_of(self.intervals.purge) {
-            return;
-        }
-        // Bounded, so that a member that keeps failing its snapshots cannot fill the leader's disk.
-        let has_room = self.retention.skipped_purges < MAX_SKIPPED_PURGES || self.retention.allowance > Some(0);
-        if self.keeps_log() && has_room {
+            if !may_skip {
+                self.make_up_skipped_purge(effects);
+            }
+        } else if may_skip && is_within_limit {
             self.retention.skipped_purges = self.retention.skipped_purges.saturating_add(1);
         } else {
-            (self.retention.skipped_purges, self.retention.allowance) = (0, None);
-            self.retention.catching_up.clear();
-            effects.push(Effect::Purge);
+            self.purge(effects);
         }
+    }
+
+    fn make_up_skipped_purge(&mut self, effects: &mut Effects) {
+        if self.retention.skipped_purges > 0 {
+            self.purge(effects);
+        }
+    }
+
+    fn purge(&mut self, effects: &mut Effects) {
+        (self.retention.skipped_purges, self.retention.allowance) = (0, None);
+        self.retention.catching_up.clear();
+        effects.push(Effect::Purge);
     }
 
     /// Installing a large snapshot takes longer than the grace period, and so do the entries that follow it. During
     /// the install, a member accepts entries until its backlog is full, so it only seems to have caught up.
     fn keep_log_for_catching_up(&mut self) {
         let evicted = self.node.storage().evicted().0;
+        let is_installing = self.ticks < self.retention.installed_by_tick;
         for (peer, progress) in self.node.progress() {
-            if progress.matched >= evicted && self.ticks >= self.retention.installed_by_tick {
+            let Some(matched) = self.retention.catching_up.get_mut(&peer) else {
+                continue;
+            };
+            let has_advanced = std::mem::replace(matched, progress.matched) < progress.matched;
+            if progress.matched >= evicted && !is_installing {
                 self.retention.catching_up.remove(&peer);
-            } else if progress.recent_active && self.retention.catching_up.contains(&peer) {
+            } else if has_advanced || is_installing && progress.recent_active {
                 self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
             }
         }
@@ -135,13 +154,16 @@ impl Replicator {
         self.retention.snapshots_in_flight > 0 || self.ticks < self.retention.keep_until_tick
     }
 
-    pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool) {
+    pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool, effects: &mut Effects) {
         self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
-        self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
         if received {
-            self.retention.catching_up.insert(member.0);
+            self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
+            self.retention.catching_up.insert(member.0, 0);
             let installed_by = 2 * self.ticks - self.retention.sending_since_tick;
             self.retention.installed_by_tick = self.retention.installed_by_tick.max(installed_by);
+        } else if !self.keeps_log() {
+            // The next attempt may begin before the next tick. It sends a newer snapshot, so it needs no older entry.
+            self.make_up_skipped_purge(effects);
         }
         self.node.report_snapshot(member.0, received);
     }

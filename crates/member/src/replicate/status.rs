@@ -45,3 +45,27 @@ impl ReplicationStatus {
         }
     }
 }
+
+/// The status in the JSON of Go raft, which etcd publishes as `raft.status`.
+pub(super) fn json(node: &RawNode<LogStorage>) -> String {
+    let raft::Status { basic, progress, .. } = node.status();
+    let peers: Vec<String> = progress
+        .iter()
+        .map(|(id, it)| format!(r#""{id:x}":{{"match":{},"next":{},"state":"{}"}}"#, it.matched, it.next, it.state))
+        .collect();
+    format!(
+        concat!(
+            r#"{{"id":"{:x}","term":{},"vote":"{:x}","commit":{},"lead":"{:x}","raftState":"{}","#,
+            r#""applied":{},"progress":{{{}}},"leadtransferee":"{:x}"}}"#
+        ),
+        basic.id,
+        basic.hard_state.term(),
+        basic.hard_state.vote(),
+        basic.hard_state.commit(),
+        basic.soft_state.lead,
+        basic.soft_state.role,
+        basic.applied,
+        peers.join(","),
+        basic.lead_transferee,
+    )
+}

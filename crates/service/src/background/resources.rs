@@ -52,7 +52,13 @@ async fn sample_disk(node: Arc<Node>, name: &'static str, path: PathBuf) {
     let (mut trend, metrics) = (Trend::default(), node.metrics());
     loop {
         let path = path.clone();
-        if let Ok(Ok(stat)) = spawn_blocking(move || rustix::fs::statvfs(path)).await {
+        let stat = spawn_blocking(move || rustix::fs::statvfs(path)).await.ok().and_then(Result::ok);
+        if name == "wal" {
+            let (free, blocks, size) = stat.as_ref().map_or((0, 0, 0), |it| (it.f_bavail, it.f_blocks, it.f_frsize));
+            node.progress()
+                .note_wal_space(free.saturating_mul(size), blocks.saturating_mul(size));
+        }
+        if let Some(stat) = stat {
             let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
             metrics.disk_available_bytes.with(&[name]).set(bytes(stat.f_bavail));
             metrics.disk_size_bytes.with(&[name]).set(bytes(stat.f_blocks));

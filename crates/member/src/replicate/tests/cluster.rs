@@ -581,6 +581,18 @@ fn a_leader_whose_wal_stalls_transfers_leadership() {
 }
 
 #[test]
+fn a_leader_whose_wal_stalls_stays_if_a_successor_would_need_its_vote() {
+    let mut cluster = TestCluster::new(3);
+    let leader = cluster.elect();
+    (cluster.stalled[leader], cluster.stalled[(leader + 1) % 3]) = (true, true);
+    cluster.step(leader, propose(1..2));
+    for _ in 0..35 {
+        cluster.tick();
+        assert!(cluster.members.iter().all(|member| member.progress.leader() == leader as u64 + 1));
+    }
+}
+
+#[test]
 fn a_member_that_lost_its_wal_exits_with_advice() {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.elect();

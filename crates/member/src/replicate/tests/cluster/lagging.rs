@@ -110,13 +110,58 @@ fn a_long_transfer_keeps_the_wal_until_it_has_grown_by_the_size_of_the_snapshot(
 }
 
 #[test]
-fn the_wal_is_kept_while_the_receiver_responds_and_is_behind() {
+fn the_wal_is_kept_only_while_the_receiver_advances() {
+    let (mut cluster, leader, lagging) = sending_snapshot(0);
+    let peer = MemberId(lagging as u64 + 1);
+    cluster.step(leader, Input::SnapshotSent(peer, true));
+    let matched = cluster.members[leader]
+        .node
+        .progress()
+        .find(|(id, _)| *id == peer.0)
+        .unwrap()
+        .1
+        .matched;
+    cluster.partitioned[lagging] = true;
+    for index in matched + 1..=matched + 6 {
+        let has_more = raftpb::Message {
+            r#type: Some(raftpb::MessageType::MsgAppResp as i32),
+            from: Some(peer.0),
+            to: Some(leader as u64 + 1),
+            term: cluster.wals[leader].last().unwrap().term,
+            index: Some(index),
+            ..raftpb::Message::default()
+        };
+        cluster.step(leader, Input::FromPeer(Box::new(has_more)));
+        (0..cluster.members[leader].intervals.snapshot_grace / 2).for_each(|_| cluster.tick());
+    }
+    assert_eq!(cluster.purges[leader], 0);
+    assert!(purges_after(&mut cluster, leader, 1) > 0);
+}
+
+#[test]
+fn a_receiver_that_only_responds_does_not_keep_the_wal() {
     let (mut cluster, leader, lagging) = sending_snapshot(0);
     cluster.step(leader, Input::SnapshotSent(MemberId(lagging as u64 + 1), true));
-    assert_eq!(purges_after(&mut cluster, leader, 5), 0);
-    assert_eq!(cluster.snapshots_sent, 1, "only the catching up keeps the WAL");
-    cluster.partitioned[lagging] = true;
-    assert!(purges_after(&mut cluster, leader, 3) > 0);
+    assert!(purges_after(&mut cluster, leader, 2) > 0);
+}
+
+#[test]
+fn a_failed_transfer_releases_the_wal_at_once() {
+    let (mut cluster, leader, lagging) = sending_snapshot(u64::MAX);
+    assert_eq!(purges_after(&mut cluster, leader, 1), 0);
+    cluster.step(leader, Input::SnapshotSent(MemberId(lagging as u64 + 1), false));
+    assert_eq!(cluster.purges[leader], 1);
+}
+
+#[test]
+fn the_wal_is_not_kept_on_a_disk_that_is_short_of_space() {
+    let (mut cluster, leader, _) = sending_snapshot(u64::MAX);
+    cluster.members[leader].progress.note_wal_space(3 << 30, 1 << 40);
+    assert_eq!(purges_after(&mut cluster, leader, 2), 0);
+    cluster.members[leader].progress.note_wal_space(1 << 30, 1 << 40);
+    cluster.tick();
+    assert_eq!(cluster.purges[leader], 1);
+    assert_eq!(purges_after(&mut cluster, leader, 2), 3);
 }
 
 #[test]
