@@ -1,7 +1,8 @@
 //! When the database commits, unless `--backend-batch-interval` is set.
 //!
 //! A commit costs two syncs and rewrites the path to the root, however little it holds. The WAL makes writes durable, so
-//! a later commit only means more to replay after a crash.
+//! a later commit only means more to replay after a crash. But operators also restore a copy of the database file alone,
+//! so a pause in the writes commits them as soon as etcd would have.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ const WORTHWHILE_OPERATIONS: usize = 1_000;
 pub struct CommitPacer {
     /// When the database was last known to have nothing older to commit.
     current_at: Duration,
+    /// The pending operations at the previous call, unless that led to a commit.
+    operations: usize,
 }
 
 impl CommitPacer {
@@ -29,7 +32,9 @@ impl CommitPacer {
         let is_due = bytes >= WORTHWHILE_BYTES
             || operations >= WORTHWHILE_OPERATIONS
             || is_near_quota
+            || operations > 0 && operations == self.operations
             || now >= self.current_at + MAX_COMMIT_DELAY;
+        self.operations = if is_due { 0 } else { operations };
         if is_due {
             self.current_at = now;
         }

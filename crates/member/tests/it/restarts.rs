@@ -106,17 +106,22 @@ fn only_the_segments_after_the_disk_snapshot_are_read() {
 }
 
 #[test]
-fn small_writes_are_committed_once_a_second_and_large_ones_at_once() {
+fn small_writes_are_committed_once_a_second_or_at_a_pause_and_large_ones_at_once() {
     let disk = SimDisk::new();
     let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
     let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
     let (mut pacer, mut member) = (CommitPacer::default(), Handles::of(&node.parts));
     put(&mut node, 1, 100);
-    assert!(!pacer.is_due(TICK, &member) && pacer.is_due(MAX_COMMIT_DELAY, &member));
+    assert!(!pacer.is_due(TICK, &member));
+    put(&mut node, 2, 100);
+    assert!(!pacer.is_due(2 * TICK, &member));
+    put(&mut node, 3, 100);
+    assert!(pacer.is_due(MAX_COMMIT_DELAY, &member));
     assert!(!pacer.is_due(MAX_COMMIT_DELAY + TICK, &member));
+    assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member), "at a pause");
     let quota = std::mem::replace(&mut member.quota, member::quota::Quota::new(1000));
     assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member), "near the quota");
     member.quota = quota;
-    put(&mut node, 2, 600_000);
+    put(&mut node, 4, 600_000);
     assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member));
 }
