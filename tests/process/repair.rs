@@ -1,6 +1,7 @@
 //! A member whose database is damaged: what it serves, and how it repairs itself.
 
 use std::fs;
+use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -202,6 +203,33 @@ async fn a_difference_in_the_hash_alone_quarantines_a_member_across_restarts() {
         stop(&mut cluster, 2);
     }
     assert!(!cluster.log(2).contains(REPAIRED));
+}
+
+#[tokio::test]
+async fn a_caller_that_only_names_a_member_gets_no_copy_and_promotes_no_learner() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("auto-join", "true"), ("auto-join-insecure", "true")]);
+    let leader = cluster.leader().await;
+    let header = cluster.status((leader + 1) % 3).await.header.unwrap();
+    let body = [&[9], &header.member_id.to_le_bytes()[..]].concat();
+    for path in ["/members/repair", "/members/join/promote"] {
+        for (secret, reason) in [("", "gives no proof"), ("Quorate-Secret: 00\r\n", "does not reach the caller")] {
+            let head = format!(
+                "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{secret}X-Etcd-Cluster-ID: {:x}\r\n\
+                 Content-Length: 9\r\n\r\n",
+                header.cluster_id
+            );
+            let mut stream = std::net::TcpStream::connect(("127.0.0.1", cluster.specs[leader].peer_port)).unwrap();
+            stream.write_all(&[head.as_bytes(), &body].concat()).unwrap();
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).unwrap();
+            let response = String::from_utf8_lossy(&response);
+            assert!(
+                response.starts_with("HTTP/1.1 409") && response.contains(reason),
+                "{path}: {response}"
+            );
+        }
+    }
 }
 
 fn lone_member(dir: &Path) -> Cluster {

@@ -124,10 +124,21 @@ async fn decide(
     .map(drop)
 }
 
-/// A member cannot start on a damaged WAL again, so it gives that up only once a leader would replace it.
+/// A restart ends the clients' streams, so it must not be in vain. A database needs room for its copy. With a damaged
+/// WAL, this member cannot start again, so it stops only once a leader would replace it.
 async fn prepare(node: &Node, config: &Config, files: &Files, quarantine: &Quarantine) -> Result<(), String> {
     if quarantine.evidence != Evidence::Wal {
-        return Ok(());
+        let directory = config.snap_dir();
+        let stat = tokio::task::spawn_blocking(move || rustix::fs::statvfs(directory)).await;
+        let free = stat
+            .ok()
+            .and_then(Result::ok)
+            .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+        return match free {
+            Some(free) if free >= node.backend().size() => Ok(()),
+            Some(_) => Err("its disk has no room for a second copy of the database; free some space".to_owned()),
+            None => Err("the free space of its data directory cannot be read".to_owned()),
+        };
     }
     if node.leads() {
         return Err("this member still leads".to_owned());

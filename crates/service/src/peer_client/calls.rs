@@ -122,6 +122,8 @@ pub struct Peers {
     pub(crate) relay: Arc<Relay>,
     /// Each single lease call needs a connection, and so a file descriptor.
     lease_calls: Arc<Semaphore>,
+    /// See [`super::secret`].
+    pub(super) secret: HeaderValue,
 }
 
 impl Peers {
@@ -133,6 +135,7 @@ impl Peers {
             renewals: Arc::default(),
             relay: Arc::default(),
             lease_calls: Arc::new(Semaphore::new(host::lease_connections())),
+            secret: super::secret::generate(),
         }
     }
 

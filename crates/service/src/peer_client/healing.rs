@@ -6,13 +6,14 @@ use api::ClusterId;
 use api::pb::raftpb;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http::{HeaderName, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use member::cluster::Member;
 use member::repair::PeerState;
 use net::fetch::{Call, CallError};
 use prost::Message;
 
 use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
+use super::secret::{self, SECRET};
 
 pub const REPAIR_PATH: &str = "/members/repair";
 pub const IMAGE_PATH: &str = "/members/repair/image";
@@ -35,6 +36,9 @@ pub struct MemberRequest {
     pub token: u64,
     #[prost(uint64, tag = "3")]
     pub offset: u64,
+    /// The maximum size of that part; 0 leaves it to the donor.
+    #[prost(uint64, tag = "4")]
+    pub length: u64,
 }
 
 /// A verified image that a donor holds ready.
@@ -64,6 +68,11 @@ pub struct JoinRequest {
 }
 
 impl Peers {
+    /// What this process shows at its peer URL, so that other members accept its requests.
+    pub(crate) fn secret_hash(&self) -> HeaderValue {
+        secret::hash(&self.secret)
+    }
+
     /// Posts to one of the paths above. The error of a refusal is its text.
     pub(crate) async fn post_healing(
         &self,
@@ -74,6 +83,7 @@ impl Peers {
     ) -> Result<Bytes, CallError> {
         let mut call = Call::post(path, PROTOBUF, request.encode_to_vec());
         call.headers.extend(cluster_header(cluster));
+        call.headers.insert(SECRET, self.secret.clone());
         let response = self.request(url, &call, timeout).await?;
         match response.status {
             StatusCode::OK => Ok(response.body),
@@ -106,7 +116,7 @@ impl Peers {
         Err(format!("no leader admits this member ({})", reasons.join("; ")))
     }
 
-    /// A header of the response that a waiting process gives to any request.
+    /// A header of the response to `/members`, whatever its status is.
     pub(crate) async fn waiting_header(&self, url: &str, name: HeaderName, timeout: Duration) -> Option<String> {
         let response = self.request(url, &Call::get("/members"), timeout).await.ok()?;
         Some(response.headers.get(name)?.to_str().ok()?.to_owned())

@@ -22,6 +22,7 @@ use serde::Deserialize;
 use super::healing::Healing;
 use crate::peer_client::failed_start::{self, FailedStart};
 use crate::peer_client::healing::RESTORED;
+use crate::peer_client::secret::SECRET_HASH;
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
@@ -141,6 +142,9 @@ impl PeerEndpoints {
         let mut response = response::ok("application/json", Body::full(members_json(&self.member.members())));
         if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
             response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
+        }
+        if let Some(hash) = self.healing.as_ref().and_then(Healing::own_secret_hash) {
+            response.headers_mut().insert(SECRET_HASH, hash);
         }
         self.with_cluster_id(response)
     }

@@ -1,4 +1,7 @@
 //! The peer endpoints for a damaged or empty member: a verified copy of the database, and automatic joins.
+//!
+//! The peer port may admit callers that are no members. So each request that returns data or changes the membership is
+//! verified by a call to the peer URL of the member that it names.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +10,7 @@ use api::{MemberId, Status};
 use bytes::Bytes;
 use config::Config;
 use gateway::{Body, response};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use member::cluster::{Member, id};
 use member::join::{Admissions, Admit};
 use member::snapshot::Outgoing;
@@ -22,6 +25,7 @@ use crate::peer_client::CLUSTER_ID;
 use crate::peer_client::healing::{
     APPLICANT, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, Offer, PROMOTE_PATH, REPAIR_PATH,
 };
+use crate::peer_client::secret::{self, SECRET, SECRET_HASH};
 use crate::queues::Client;
 
 const MAX_REQUEST_BYTES: usize = 64 << 10;
@@ -34,6 +38,8 @@ const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The image that one member is fetching.
 struct Loan {
     token: u64,
+    /// Of the secret that the member has proven to be its own.
+    secret_hash: HeaderValue,
     image: Arc<Outgoing>,
     read_at: Instant,
     _only_one: OwnedSemaphorePermit,
@@ -44,6 +50,8 @@ pub(crate) struct Healing {
     /// The feature gate `SelfRepair`.
     donates: bool,
     admits: bool,
+    /// `--auto-join-insecure`
+    admits_without_tls: bool,
     /// See `member::bootstrap::Opened::is_restored`.
     pub is_restored: bool,
     loans: Arc<Semaphore>,
@@ -62,6 +70,7 @@ impl Healing {
             node,
             donates: config.feature_gates.is_on("SelfRepair"),
             admits: config.auto_join,
+            admits_without_tls: config.auto_join_insecure,
             is_restored,
             loans: Arc::new(Semaphore::new(1)),
             loan: Arc::default(),
@@ -88,13 +97,14 @@ impl Healing {
             Ok(body) => body,
             Err(rejection) => return rejection,
         };
+        let secret_hash = head.headers.get(SECRET).map(secret::hash);
         let result = match (head.method, head.uri.path()) {
             (Method::GET, REPAIR_PATH) => self.check_working().await.map(|()| Bytes::new()),
-            (Method::POST, REPAIR_PATH) => self.offer(body).await,
-            (Method::POST, IMAGE_PATH) => self.read_part(body).await,
+            (Method::POST, REPAIR_PATH) => self.offer(body, secret_hash).await,
+            (Method::POST, IMAGE_PATH) => self.read_part(body, secret_hash).await,
             (Method::POST, _) if !self.admits => Err("this member runs without --auto-join".to_owned()),
             (Method::POST, JOIN_PATH) => self.admit(body).await,
-            (Method::POST, _) => self.promote(body).await,
+            (Method::POST, _) => self.promote(body, secret_hash).await,
             _ => return response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
         };
         match result {
@@ -103,14 +113,28 @@ impl Healing {
         }
     }
 
-    fn decode(&self, body: Bytes) -> Result<MemberRequest, String> {
-        let request = MemberRequest::decode(body).map_err(|error| error.to_string())?;
-        let id = MemberId(request.member);
-        self.node
-            .cluster()
-            .member(id)
-            .map(|_| request)
-            .ok_or_else(|| format!("{id} is not a member"))
+    /// What `/members` shows while this member may ask for its promotion.
+    pub fn own_secret_hash(&self) -> Option<HeaderValue> {
+        self.node.cluster().is_local_learner().then(|| self.node.peers().secret_hash())
+    }
+
+    /// Returns the member that the request names and the hash of its secret, if the caller is that member.
+    async fn verify(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<(MemberId, HeaderValue), String> {
+        let id = MemberId(MemberRequest::decode(body).map_err(|error| error.to_string())?.member);
+        let member = self.node.cluster().member(id).ok_or_else(|| format!("{id} is not a member"))?;
+        let secret_hash = secret_hash.ok_or_else(|| {
+            format!("the caller gives no proof that it is member {id}; if it runs an earlier release, upgrade it")
+        })?;
+        for url in &member.peer_urls {
+            let shown = self.node.peers().waiting_header(url, SECRET_HASH, CALLBACK_TIMEOUT).await;
+            if shown.is_some_and(|shown| secret_hash == shown) {
+                return Ok((id, secret_hash));
+            }
+        }
+        let urls = member.peer_urls.join(",");
+        Err(format!(
+            "this member does not reach the caller at {urls}, the address of member {id}"
+        ))
     }
 
     async fn check_working(&self) -> Result<(), String> {
@@ -121,11 +145,16 @@ impl Healing {
     }
 
     /// The read index comes after the other member has stopped, so the image has all that it knew to be committed.
-    async fn offer(&self, body: Bytes) -> Result<Bytes, String> {
+    async fn offer(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
+        let (receiver, secret_hash) = self.verify(body, secret_hash).await?;
         let busy = |_| "another member is being repaired".to_owned();
         let _only_one = self.loans.clone().try_acquire_owned().map_err(busy)?;
         self.check_working().await?;
-        let receiver = MemberId(self.decode(body)?.member);
+        // The read index may have applied its removal.
+        self.node
+            .cluster()
+            .member(receiver)
+            .ok_or_else(|| format!("{receiver} is not a member"))?;
         self.node.commit().await.map_err(text)?;
         let image = Arc::new(Outgoing::take(self.node.backend()).map_err(|error| error.to_string())?);
         let (node, verified) = (self.node.clone(), image.clone());
@@ -142,6 +171,7 @@ impl Healing {
         let (token, read_at) = (offer.token, Instant::now());
         *self.loan.lock() = Some(Loan {
             token,
+            secret_hash,
             image,
             read_at,
             _only_one,
@@ -157,11 +187,14 @@ impl Healing {
     }
 
     /// A request for the end of the image releases it.
-    async fn read_part(&self, body: Bytes) -> Result<Bytes, String> {
-        let MemberRequest { token, offset, .. } = self.decode(body)?;
+    async fn read_part(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
+        let MemberRequest { token, offset, length, .. } =
+            MemberRequest::decode(body).map_err(|error| error.to_string())?;
+        let length = if length == 0 { PART_BYTES } else { length.min(PART_BYTES) };
+        let is_own = |loan: &&mut Loan| loan.token == token && Some(&loan.secret_hash) == secret_hash.as_ref();
         let image = {
             let mut current = self.loan.lock();
-            let loan = current.as_mut().filter(|loan| loan.token == token).ok_or("the copy was released")?;
+            let loan = current.as_mut().filter(is_own).ok_or("the copy was released")?;
             loan.read_at = Instant::now();
             if offset >= loan.image.image_size() {
                 *current = None;
@@ -170,7 +203,7 @@ impl Healing {
             loan.image.clone()
         };
         let read = move || {
-            let mut part = vec![0; PART_BYTES.min(image.image_size() - offset) as usize];
+            let mut part = vec![0; length.min(image.image_size() - offset) as usize];
             image.read_image(offset, &mut part).map(|()| part.into())
         };
         let part = self.node.pools().reads.run(Client::Itself, read).await.map_err(text)?;
@@ -187,6 +220,11 @@ impl Healing {
         }
         if request.name.is_empty() || request.peer_urls.is_empty() {
             return Err("the request lacks a name or a peer URL".to_owned());
+        }
+        // Only over TLS does the call below prove that the applicant has a member's certificate.
+        let is_secure = |url: &String| compat::url::parse(url).is_ok_and(|url| url.is_secure());
+        if !self.admits_without_tls && !request.peer_urls.iter().all(is_secure) {
+            return Err("a peer URL without TLS needs --auto-join-insecure at the leader".to_owned());
         }
         // Otherwise a process with a copy of a member's flags could remove that member.
         for url in request.peer_urls.iter().filter(|_| !request.is_trial) {
@@ -230,8 +268,8 @@ impl Healing {
         }
     }
 
-    async fn promote(&self, body: Bytes) -> Result<Bytes, String> {
-        let id = MemberId(self.decode(body)?.member);
+    async fn promote(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
+        let (id, _) = self.verify(body, secret_hash).await?;
         self.node.promote_locally(id).await.map_err(text)?;
         log::info(
             "promoted a learner that has joined automatically",

@@ -20,12 +20,16 @@ use super::open::Sockets;
 use super::waiting::Waiting;
 use crate::background::repair::{log_obstacle, record, unix_time};
 use crate::peer_client::healing::{IMAGE_PATH, MemberRequest, Offer, REPAIR_PATH};
+use crate::peer_client::secret::SECRET_HASH;
 use crate::peers::Peers;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The donor verifies its whole database first.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(600);
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Parts grow from this size while they take less than [`PART_TIME`], so that no timeout depends on the link's speed.
+const MIN_PART_BYTES: u64 = 32 << 10;
+const PART_TIME: Duration = Duration::from_secs(1);
 
 /// Returns whether the database was replaced. `patience` is how long to wait for the other members.
 ///
@@ -50,7 +54,7 @@ pub async fn replace_database(
         log_obstacle(Obstacle::TooFewMembers, &prepared.config);
         return Ok(false);
     }
-    let waiting = Waiting::start(sockets, prepared, &HeaderMap::new())?;
+    let waiting = Waiting::start(sockets, prepared, &HeaderMap::from_iter([(SECRET_HASH, peers.secret_hash())]))?;
     let (started, ids, files) = (Instant::now(), (identity.cluster, identity.member), config.repair_files(disk));
     loop {
         let mut members = peers.find_members(&urls, identity.cluster, config.election()).await;
@@ -82,7 +86,12 @@ pub async fn replace_database(
                 return Ok(false);
             }
         };
-        waiting.explain("repairing this member's database", &quarantine.detail);
+        // The detail can name a key, and any caller can read the explanation.
+        log::warn("this member's database is damaged", &[field("detail", &quarantine.detail)]);
+        waiting.explain(
+            "repairing this member's database",
+            "it is damaged; this member's log has the details",
+        );
         for url in donor.iter().flat_map(|donor| &donor.peer_urls) {
             let installed = fetch(peers, url, ids, (disk, config)).await.and_then(|(image, file)| {
                 repair::install(disk, config, (&image, file), quarantine, unix_time())
@@ -119,36 +128,40 @@ async fn fetch(
     (cluster, member): (ClusterId, MemberId),
     (disk, config): (&DynDisk, &bootstrap::Config),
 ) -> Result<(Incoming, ReceivedDatabase), String> {
-    let post = async |path, token, offset, timeout| {
+    let post = async |path, token, offset, length, timeout| {
         let request = MemberRequest {
             member: member.0,
             token,
             offset,
+            length,
         };
         peers
             .post_healing(url, (cluster, path), &request, timeout)
             .await
             .map_err(|error| error.to_string())
     };
-    let offer = Offer::decode(post(REPAIR_PATH, 0, 0, OFFER_TIMEOUT).await?).map_err(|error| error.to_string())?;
+    let offer = Offer::decode(post(REPAIR_PATH, 0, 0, 0, OFFER_TIMEOUT).await?).map_err(|error| error.to_string())?;
     let image = Incoming::of(&offer.message);
     let download = async {
         let failed = |error: wal::SnapError| error.to_string();
         let mut file =
             ReceivedDatabase::begin(disk, config.snap_dir(), image.index().0, offer.token).map_err(failed)?;
-        let mut offset = 0;
+        let (mut offset, mut length) = (0, MIN_PART_BYTES);
         while offset < offer.size {
-            let part = post(IMAGE_PATH, offer.token, offset, PART_TIMEOUT).await?;
+            let asked = Instant::now();
+            let part = post(IMAGE_PATH, offer.token, offset, length, PART_TIMEOUT).await?;
+            let size = part.len() as u64;
+            length = MIN_PART_BYTES.max(if asked.elapsed() < PART_TIME { 2 * size } else { size / 2 });
             if part.is_empty() {
                 return Err(format!("{url}: the copy ends early"));
             }
             file.write(&part).map_err(failed)?;
-            offset += part.len() as u64;
+            offset += size;
         }
         Ok(file)
     };
     let downloaded = download.await;
     // Otherwise the donor releases the image after a timeout.
-    let _ = post(IMAGE_PATH, offer.token, offer.size, config.election()).await;
+    let _ = post(IMAGE_PATH, offer.token, offer.size, 0, config.election()).await;
     downloaded.map(|file| (image, file))
 }

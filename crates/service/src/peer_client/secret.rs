@@ -1,0 +1,28 @@
+//! Proves that a request comes from the process at a member's peer URL.
+//!
+//! A certificate for the peer port does not say which member holds it, and a client may have one too. So a process sends
+//! a random secret with its request, and shows the secret's hash at its peer URL. The receiver fetches the hash from the
+//! URL that the membership has. Other callers can fetch it too, but cannot derive the secret.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use http::{HeaderName, HeaderValue};
+
+/// In a request.
+pub const SECRET: HeaderName = HeaderName::from_static("quorate-secret");
+/// In the response to `/members` of a process that repairs itself, or is a learner.
+pub const SECRET_HASH: HeaderName = HeaderName::from_static("quorate-secret-hash");
+
+fn hex(bytes: &[u8]) -> HeaderValue {
+    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    HeaderValue::from_str(&text).expect("hexadecimal digits are valid in a header")
+}
+
+pub fn generate() -> HeaderValue {
+    let mut bytes = [0; 32];
+    aws_lc_rs::rand::fill(&mut bytes).expect("the secure RNG is available");
+    hex(&bytes)
+}
+
+pub fn hash(secret: &HeaderValue) -> HeaderValue {
+    hex(digest(&SHA256, secret.as_bytes()).as_ref())
+}
