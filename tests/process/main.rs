@@ -10,6 +10,7 @@ mod discovery;
 mod disk;
 mod distributed_tracing;
 mod failover;
+mod first_start;
 mod fitness;
 mod host_conditions;
 mod kill;

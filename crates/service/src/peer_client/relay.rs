@@ -22,6 +22,8 @@ use super::{Peers, renewals};
 pub(crate) const REPORT: u8 = 1;
 pub(crate) const REQUEST: u8 = 2;
 pub(crate) const RESPONSE: u8 = 3;
+pub(crate) const MEMBERS_REQUEST: u8 = 4;
+pub(crate) const MEMBERS_RESPONSE: u8 = 5;
 
 /// The endpoints that can be reached this way. A request names one by its position.
 const PATHS: [&str; 3] = ["/leases", "/leases/internal", renewals::PATH];

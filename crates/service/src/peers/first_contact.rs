@@ -1,18 +1,26 @@
 //! Drives `member::bootstrap::FirstContact`: holds the peers' Raft messages back until this member's ID is confirmed.
+//!
+//! It asks each peer in two ways: over HTTP, which etcd also serves, and by a note, which also works if only the peer can
+//! open connections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use api::MemberId;
 use api::pb::raftpb::Message;
+use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use member::bootstrap::{FirstContact, OpenError};
+use member::bootstrap::{ExistingCluster, FirstContact, OpenError};
 use member::replicate::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::endpoints::members_json;
 use crate::node::Node;
+use crate::peer_client::calls::members_from_json;
+use crate::peer_client::relay::{MEMBERS_REQUEST, MEMBERS_RESPONSE};
 use crate::queues::RaftCommand;
 
 /// Raft repeats a lost message, but only after a timeout that would delay the first election.
@@ -24,14 +32,57 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// After enough confirmations, a slower peer has this long to object.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
 pub(crate) struct Gate {
     is_closed: AtomicBool,
     held: Mutex<VecDeque<Message>>,
     arrived: Notify,
+    /// See [`ExistingCluster::is_restored`].
+    is_restored: bool,
+    /// In this process's notes, so that a response to an earlier process confirms nothing.
+    incarnation: u64,
+    /// The memberships that have arrived as notes.
+    reported: Mutex<BTreeMap<MemberId, ExistingCluster>>,
 }
 
 impl Gate {
+    pub fn new(is_restored: bool, incarnation: u64) -> Gate {
+        Gate {
+            is_closed: AtomicBool::new(false),
+            held: Mutex::default(),
+            arrived: Notify::new(),
+            is_restored,
+            incarnation,
+            reported: Mutex::default(),
+        }
+    }
+
+    /// Responds to a new member's [`MEMBERS_REQUEST`].
+    pub fn respond(&self, node: &Node, to: MemberId, mut request: Bytes) {
+        let Some((incarnation, transport)) = request.try_get_u64().ok().zip(node.transport()) else {
+            return;
+        };
+        let (head, members) = ([MEMBERS_RESPONSE, self.is_restored.into()], members_json(&node.cluster().members()));
+        transport.send_note(to, [&head[..], &incarnation.to_be_bytes(), &members].concat().into());
+    }
+
+    /// Takes a [`MEMBERS_RESPONSE`]. The transport has checked the cluster ID.
+    pub fn receive(&self, node: &Node, from: MemberId, mut response: Bytes) {
+        let (Ok(is_restored), Ok(incarnation)) = (response.try_get_u8(), response.try_get_u64()) else {
+            return;
+        };
+        if incarnation == self.incarnation
+            && self.is_closed.load(Ordering::Acquire)
+            && let Ok(members) = members_from_json(&response)
+        {
+            let reported = ExistingCluster {
+                cluster_id: node.cluster_id(),
+                members,
+                is_restored: is_restored != 0,
+            };
+            self.reported.lock().insert(from, reported);
+        }
+    }
+
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
     }
@@ -68,13 +119,17 @@ impl Gate {
     pub async fn confirm(&self, node: &Node, members: usize) -> Result<(), OpenError> {
         let mut contact = FirstContact::new(node.member_id(), node.cluster_id(), members);
         while !contact.is_confirmed() {
-            let others = node
-                .cluster()
-                .members()
-                .into_iter()
-                .filter(|member| member.id() != node.member_id());
-            let urls =
-                others.flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
+            let mut others = node.cluster().members();
+            others.retain(|member| member.id() != node.member_id());
+            let request = Bytes::from([&[MEMBERS_REQUEST], &self.incarnation.to_be_bytes()[..]].concat());
+            if let Some(transport) = node.transport() {
+                others
+                    .iter()
+                    .for_each(|member| _ = transport.send_note(member.id(), request.clone()));
+            }
+            let urls = others
+                .iter()
+                .flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
             let ask = async |(id, url): (_, String)| (id, node.peers().members(&url, CALL_TIMEOUT).await);
             let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
             let mut timeout = CALL_TIMEOUT;
@@ -84,6 +139,12 @@ impl Gate {
                 if contact.is_confirmed() {
                     timeout = OBJECTION_TIMEOUT;
                 }
+            }
+            if !contact.is_confirmed() && !self.reported.lock().is_empty() {
+                tokio::time::sleep(OBJECTION_TIMEOUT).await;
+            }
+            for (id, reported) in std::mem::take(&mut *self.reported.lock()) {
+                contact.hear(id, &reported)?;
             }
             if contact.is_confirmed() {
                 break;

@@ -62,11 +62,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         unconfirmed,
         is_unclean,
     } = opened;
-    let gate = Arc::new(Gate::default());
     let unconfirmed = unconfirmed.exists()?.then_some((unconfirmed, opened.members_at_commit));
-    if unconfirmed.is_some() {
-        gate.close();
-    }
     let config = &prepared.config;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
@@ -78,6 +74,11 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     report_damage(&node, &files, quarantine)?;
     changes::log_recovered_members(&node, &node.cluster().members());
     let settings = settings(config, disk);
+    let incarnation = node.ids().next();
+    let gate = Arc::new(Gate::new(is_restored, incarnation));
+    if unconfirmed.is_some() {
+        gate.close();
+    }
     let removal = Arc::new(RemovalMonitor::default());
     let host = MemberHost {
         node: node.clone(),
@@ -87,7 +88,6 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         arrived: Notify::new(),
         first_contact: gate.clone(),
     };
-    let incarnation = node.ids().next();
     let transport = PeerTransport::start(host, config, incarnation);
     let transport = transport.map_err(|error| RunError::Peers(error.to_string()))?;
     let known = initial_peers.into_iter().chain(node.cluster().members());

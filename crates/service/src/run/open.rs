@@ -108,6 +108,9 @@ pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunE
     let mut member_config = member_config(&prepared, existing);
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let (member, quarantine) = open_or_heal((&prepared, sockets, &peers), &disk, &mut member_config, &clock).await?;
+    let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
+    let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
+    bootstrap::check_not_default_member(&member_config, &member, lists_others || discovers)?;
     // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
     let is_unclean = member.backend.rebuilt_checksums().is_none()
         && member.initial_peers.is_empty()

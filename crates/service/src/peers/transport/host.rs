@@ -78,7 +78,7 @@ impl Host for MemberHost {
     }
 
     fn note(&self, from: MemberId, note: Bytes) {
-        super::notes::receive(&self.node, from, note);
+        super::notes::receive(&self.node, &self.first_contact, from, note);
     }
 
     fn path_checked(&self, peer: MemberId, accepts_notes: bool) {

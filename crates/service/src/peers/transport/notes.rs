@@ -1,4 +1,4 @@
-//! Dispatches the notes from other Quorate members: status reports, and relayed lease requests.
+//! Dispatches the notes from other Quorate members: status reports, relayed lease requests, and first contacts.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use prost::Message;
 
 use crate::node::Node;
 use crate::peer_client::relay::{self, Request};
+use crate::peers::first_contact::Gate;
 use crate::peers::{NodeMember, PeerEndpoints};
 use crate::queues::RaftCommand;
 
@@ -40,7 +41,7 @@ pub(super) fn connect_relay(node: &Arc<Node>) {
 
 /// Ignores a note that it cannot decode, because a later release may add kinds. A report is only queued, and the
 /// replicator takes it with its next step.
-pub(super) fn receive(node: &Arc<Node>, from: MemberId, mut note: Bytes) {
+pub(super) fn receive(node: &Arc<Node>, first_contact: &Gate, from: MemberId, mut note: Bytes) {
     match note.try_get_u8() {
         Ok(relay::REPORT) if node.raft().waiting() < RECEIVE_QUEUE => {
             if let Ok(report) = Report::decode(note) {
@@ -53,6 +54,8 @@ pub(super) fn receive(node: &Arc<Node>, from: MemberId, mut note: Bytes) {
             }
         }
         Ok(relay::RESPONSE) => drop(node.peers().relay.receive(note)),
+        Ok(relay::MEMBERS_REQUEST) => first_contact.respond(node, from, note),
+        Ok(relay::MEMBERS_RESPONSE) => first_contact.receive(node, from, note),
         _ => {}
     }
 }
