@@ -19,6 +19,33 @@ async fn member_names(cluster: &Cluster, index: usize) -> Vec<String> {
     names
 }
 
+#[tokio::test]
+async fn a_copy_of_a_running_member_becomes_its_own_cluster_with_the_flag_given_twice() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "key", "copied").await;
+    cluster.members[0].take().unwrap().terminate();
+    let copy = testkit::member::MemberSpec::new(dir.path()).with(&["--force-new-cluster", "--force-new-cluster"]);
+    let mut copying = std::process::Command::new("cp");
+    assert!(
+        copying
+            .arg("-a")
+            .args([&cluster.specs[0].data, &copy.data])
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.restart(0);
+    cluster.put(0, "key", "later").await;
+    let alone = Cluster {
+        members: vec![Some(copy.start())],
+        specs: vec![copy],
+        tls: None,
+    };
+    assert_eq!(alone.get(0, "key", false).await.as_deref(), Some("copied"));
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("later"));
+}
+
 /// Two of three members are lost. The third restarts with `--force-new-cluster`, and two new members join it.
 #[tokio::test]
 async fn force_new_cluster_recovers_from_a_lost_majority() {

@@ -99,8 +99,11 @@ impl RunningMember {
             tokio::spawn(listening);
         }
         // Peer messages stay queued until this check passes: a copy of a member must not vote in its name.
-        let checked = preflight::check_no_duplicate(node.peers(), node.cluster(), incarnation).await;
-        checked.map_err(RunError::Peers)?;
+        // With `--force-new-cluster`, it has just left that member's cluster.
+        if !config.force_new_cluster {
+            let checked = preflight::check_no_duplicate(node.peers(), node.cluster(), incarnation).await;
+            checked.map_err(RunError::Peers)?;
+        }
         if let Some(local) = node.cluster().member(node.member_id()) {
             let advertised: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
             preflight::warn_if_flags_differ(&local, &config.name, &advertised);
