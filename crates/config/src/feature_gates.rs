@@ -51,7 +51,7 @@ pub const GATES: &[Gate] = &[
     gate("AllBeta", Stage::Beta),
     gate("CompactHashCheck", Stage::Alpha),
     // Not in etcd.
-    gate("EarlyCommit", Stage::Beta),
+    gate("EarlyCommit", Stage::Alpha),
     // Not in etcd.
     gate("FastFailover", Stage::Beta),
     gate("FastLeaseKeepAlive", Stage::Beta),
