@@ -273,6 +273,12 @@ impl Store {
         core.read(Store::oldest_revision(request), |reader| txn::read_only(reader, request))
     }
 
+    /// Fails as a Txn would if it were applied now, except for a missing lease. Changes nothing.
+    pub fn validate_txn(&self, request: &TxnRequest) -> Result<(), MvccError> {
+        let core = self.inner.core.load();
+        core.read(0, |reader| txn::check(reader, request, &txn::path(reader, request)?, None))
+    }
+
     /// The oldest explicit revision that a Txn reads, or 0 if it has none. A compaction beyond it invalidates the
     /// result.
     pub(crate) fn oldest_revision(request: &TxnRequest) -> i64 {

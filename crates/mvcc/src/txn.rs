@@ -179,12 +179,12 @@ fn satisfies(compare: &Compare, order: Ordering) -> bool {
     }
 }
 
-/// Validates all operations on the path, before anything is changed.
+/// Validates all operations on the path, before anything is changed. Without `leases`, every lease counts as existing.
 pub(crate) fn check(
     reader: &Reader<'_>,
     request: &TxnRequest,
     path: &Path,
-    leases: &dyn LeaseSink,
+    leases: Option<&dyn LeaseSink>,
 ) -> Result<(), MvccError> {
     Validator {
         reader,
@@ -196,7 +196,7 @@ pub(crate) fn check(
 
 struct Validator<'c> {
     reader: &'c Reader<'c>,
-    leases: &'c dyn LeaseSink,
+    leases: Option<&'c dyn LeaseSink>,
     /// The lowest start key of the unbounded deletes so far on the path.
     deleted_from: Option<&'c [u8]>,
 }
@@ -233,7 +233,7 @@ impl<'c> Validator<'c> {
     }
 
     fn check_put(&self, check_put: &PutRequest) -> Result<(), MvccError> {
-        if check_put.lease != 0 && !self.leases.exists(check_put.lease.into()) {
+        if check_put.lease != 0 && self.leases.is_some_and(|leases| !leases.exists(check_put.lease.into())) {
             return Err(MvccError::LeaseNotFound);
         }
         if check_put.ignore_value || check_put.ignore_lease {

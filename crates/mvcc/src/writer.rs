@@ -136,7 +136,7 @@ impl Writer {
     pub fn txn(&mut self, request: &TxnRequest, leases: &mut dyn LeaseSink) -> Result<TxnResponse, MvccError> {
         let reader = self.reader()?;
         let path = txn::path(&reader, request)?;
-        let checked = txn::check(&reader, request, &path, leases);
+        let checked = txn::check(&reader, request, &path, Some(leases));
         self.counter.compared = path.compared;
         checked?;
         let mut result = self.execute(request, path.succeeded, &mut path.nested(), leases)?;

@@ -11,6 +11,7 @@
 
 mod estimator;
 pub mod gate;
+pub mod mixed;
 mod queue;
 mod schedule;
 #[cfg(test)]
