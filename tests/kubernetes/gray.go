@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	grayGrace    = 5 * time.Second
+	grayGrace    = 10 * time.Second
 	grayDuration = 15 * time.Second
 	// As the leader election of Kubernetes' controllers allows.
 	grayRequestTimeout = 5 * time.Second

@@ -63,6 +63,7 @@ fn main() {
     keys_only_ranges_include_the_lease(member);
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
+    warns_of_a_snapshot_without_a_quorum_only_with_early_commits();
     diagnose::check();
     quota::check();
     renews_at_the_next_endpoint_when_a_member_is_paused();
@@ -100,6 +101,22 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
 }
 
 /// Two separate members with the same lease ID and different TTLs show which one renews.
+fn warns_of_a_snapshot_without_a_quorum_only_with_early_commits() {
+    for flags in [&[][..], &[("feature-gates", "EarlyCommit=true")]] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = testkit::cluster::Cluster::start_with(dir.path(), None, flags);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(cluster.put(0, "key", "value"));
+        [1, 2].into_iter().for_each(|index| cluster.kill(index));
+        let file = dir.path().join("snapshot.db");
+        let saving = begin(cluster.members[0].as_ref().unwrap(), &["snapshot", "save", file.to_str().unwrap()]);
+        let saved = saving.wait_with_output().unwrap();
+        let errors = String::from_utf8_lossy(&saved.stderr);
+        assert!(saved.status.success(), "{errors}");
+        assert_eq!(errors.contains("may lack acknowledged writes"), !flags.is_empty(), "{errors}");
+    }
+}
+
 fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).start());

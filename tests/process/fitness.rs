@@ -46,24 +46,59 @@ async fn linearizable_read(cluster: &Cluster, index: usize) -> Result<pb::RangeR
     cluster.try_call(index, RANGE, &request).await
 }
 
+/// A linearizable read of Quorate's own client, which retries a refused call.
+async fn read_as_own_client(cluster: &Cluster, index: usize) -> String {
+    let mut metadata = http2::Metadata::new();
+    metadata.push("client-api-version", "3.7");
+    let request = pb::RangeRequest {
+        key: "key".into(),
+        ..pb::RangeRequest::default()
+    };
+    let client = cluster.client(index).await.unwrap();
+    let result = client.unary(RANGE, &metadata, None, http2::Encoded::message(&request)).await;
+    format!("{:?}", result.map(drop))
+}
+
 #[tokio::test]
-async fn an_isolated_member_refuses_only_what_needs_a_quorum_and_recovers() {
+async fn a_read_at_a_member_that_has_just_stalled_waits_as_in_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), None);
     isolate_first(&cluster).await;
-    assert!(linearizable_read(&cluster, 0).await.unwrap_err().contains("REFUSED_STREAM"));
+    assert!(get(&cluster, 0, "/readyz/fitness").contains("200 OK"));
+    let thaw = async {
+        let has_arrived = async || {
+            let metrics = get(&cluster, 0, "/metrics");
+            let is_started = |line: &str| {
+                line.starts_with("grpc_server_started_total{grpc_method=\"Range\"") && line.ends_with(" 1")
+            };
+            ensure(metrics.lines().any(is_started), "the read has not arrived")
+        };
+        until(has_arrived, || cluster.log(0)).await;
+        [1, 2].into_iter().for_each(|index| cluster.thaw(index));
+    };
+    let (read, ()) = tokio::join!(read_as_own_client(&cluster, 0), thaw);
+    assert!(!read.contains("REFUSED_STREAM"), "{read}");
+}
+
+#[tokio::test]
+async fn in_a_lasting_stall_a_member_refuses_only_what_needs_a_quorum_and_is_retried() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    isolate_first(&cluster).await;
+    let is_unready = async || ensure(get(&cluster, 0, "/readyz/fitness").contains("no-quorum"), "it is ready");
+    until(is_unready, || cluster.log(0)).await;
+    assert!(read_as_own_client(&cluster, 0).await.contains("REFUSED_STREAM"));
+    assert!(linearizable_read(&cluster, 0).await.unwrap_err().contains("request timed out"));
     assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("value"));
-    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::NotServing);
+    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
     assert!(get(&cluster, 0, "/readyz").contains("[-]fitness failed: no-quorum"));
     assert!(get(&cluster, 0, "/livez").contains("ok"));
     assert!(get(&cluster, 0, "/metrics").contains("quorate_step_asides_total{cause=\"no-quorum\"} 1"));
     cluster.thaw(1);
     cluster.thaw(2);
-    wait_for_log(cluster.members[0].as_ref().unwrap(), "this member is fit again", 1).await;
     cluster.put(0, "key", "later").await;
-    // On a busy host, the verdict can change again while the others catch up, and it follows a write by up to a tick.
-    let is_serving = async || ensure(grpc_health(&cluster, 0).await == ServingStatus::Serving, "it is not serving");
-    until(is_serving, || cluster.log(0)).await;
+    let is_ready = async || ensure(get(&cluster, 0, "/readyz").contains("200 OK"), "it is not ready");
+    until(is_ready, || cluster.log(0)).await;
 }
 
 #[tokio::test]
@@ -72,8 +107,8 @@ async fn an_isolated_member_keeps_its_clients_without_the_feature_gate() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);
     isolate_first(&cluster).await;
-    assert!(linearizable_read(&cluster, 0).await.unwrap_err().contains("request timed out"));
-    assert_eq!(grpc_health(&cluster, 0).await, ServingStatus::Serving);
+    assert!(read_as_own_client(&cluster, 0).await.contains("request timed out"));
+    assert!(get(&cluster, 0, "/readyz/fitness").contains("200 OK"));
 }
 
 #[tokio::test]

@@ -466,3 +466,74 @@ async fn lease_requests_move_from_a_frozen_leader_to_the_next() {
         (Ok(600), Ok(600))
     );
 }
+
+#[tokio::test]
+async fn debug_vars_show_the_vote_and_the_progress_of_raft() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    let has_real_values = async || {
+        let leader = cluster.leader().await;
+        let statuses = [0, 1, 2].map(|index| {
+            let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
+            let response = testkit::requests::http(&address, "GET /debug/vars HTTP/1.0").unwrap_or_default();
+            let json = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+            serde_json::from_str::<serde_json::Value>(json).unwrap_or_default()["raft.status"].take()
+        });
+        let led = &statuses[leader];
+        let is_replicated = |status: &serde_json::Value| {
+            let progress = &led["progress"][status["id"].as_str().unwrap_or_default()];
+            progress["state"] == "StateReplicate" && progress["match"] == led["commit"]
+        };
+        let votes = statuses.iter().filter(|status| status["vote"] == led["id"]).count();
+        let is_real = led["raftState"] == "StateLeader" && statuses.iter().all(is_replicated) && votes >= 2;
+        if is_real { Ok(()) } else { Err(format!("{statuses:?}")) }
+    };
+    testkit::wait::until(has_real_values, String::new).await;
+}
+
+/// etcd 3.5 and 3.6 would apply the put.
+#[tokio::test]
+async fn a_transaction_whose_read_fails_stays_out_of_the_raft_log_while_older_members_can_exist() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("max-cluster-version", "3.6")]);
+    for index in 0..3 {
+        cluster.put(index, "key", "value").await;
+    }
+    let compaction = pb::CompactionRequest {
+        revision: 3,
+        physical: false,
+    };
+    let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compaction).await;
+    let op = |request| pb::RequestOp { request: Some(request) };
+    let put = op(pb::request_op::Request::RequestPut(pb::PutRequest {
+        key: "new".into(),
+        ..Default::default()
+    }));
+    let read_at = |revision| {
+        op(pb::request_op::Request::RequestRange(pb::RangeRequest {
+            key: "key".into(),
+            revision,
+            ..Default::default()
+        }))
+    };
+    let send = async |success, failure| {
+        let txn = pb::TxnRequest {
+            compare: Vec::new(),
+            success,
+            failure,
+        };
+        cluster.try_call::<pb::TxnResponse>(1, "/etcdserverpb.KV/Txn", &txn).await
+    };
+    for (revision, error) in [(2, "has been compacted"), (1000, "future revision")] {
+        // The leader may add an entry of its own, such as the cluster version.
+        let is_kept_out = async || {
+            let before = cluster.status(0).await.raft_index;
+            let refusal = send(vec![put.clone(), read_at(revision)], Vec::new()).await.unwrap_err();
+            cluster.get(0, "key", false).await;
+            let has_no_entry = refusal.contains(error) && cluster.status(0).await.raft_index == before;
+            if has_no_entry { Ok(()) } else { Err(refusal) }
+        };
+        testkit::wait::until(is_kept_out, String::new).await;
+    }
+    assert!(send(vec![put, read_at(3)], vec![read_at(2)]).await.unwrap().succeeded);
+}

@@ -28,6 +28,13 @@ pub const STARTING_MARK: &str = "starting=true";
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
+/// Appended to the last `SnapshotResponse`. Other clients skip it as an unknown field.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SnapshotWarning {
+    #[prost(string, tag = "1000")]
+    pub text: String,
+}
+
 /// The compiled protobuf messages, one module per package.
 #[allow(clippy::all, missing_docs)]
 pub mod pb {

@@ -8,13 +8,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::{Code, Status};
+use api::pb::etcdserverpb::SnapshotResponse;
+use api::{Code, SnapshotWarning, Status};
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use client::Client;
 use compat::cobra::Values;
 use compat::zap::{Level, field};
 use compat::{errno, output, sizes};
+use prost::Message as _;
 use tokio::sync::mpsc;
 
 use crate::endpoint::duration_text;
@@ -176,7 +178,13 @@ async fn receive(client: &Client, senders: [mpsc::Sender<Bytes>; 2]) -> Result<(
     let mut chunks = client.snapshot().await.map_err(status)?;
     let mut progress = Progress::new();
     let (mut size, mut version) = (0, String::new());
-    while let Some(chunk) = chunks.message().await.map_err(status)? {
+    while let Some(message) = chunks.bytes().await.map_err(status)? {
+        let undecodable = |error| failed(format!("failed to decode a message: {error}"));
+        let warning = SnapshotWarning::decode(message.clone()).map_err(undecodable)?.text;
+        if !warning.is_empty() {
+            lines::log(Level::Warn, "", line!(), &warning, &[]);
+        }
+        let chunk = SnapshotResponse::decode(message).map_err(undecodable)?;
         size += chunk.blob.len() as u64;
         for sender in &senders {
             if sender.send(chunk.blob.clone()).await.is_err() {

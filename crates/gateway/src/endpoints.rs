@@ -48,10 +48,11 @@ pub fn version_json_as(server: &str, versions: &Versions) -> String {
 }
 
 /// `/debug/vars`, in the format of Go's expvar. `memstats` has only the fields that have an equivalent here.
-pub(super) fn debug_vars(http: &Http, request: &Request<()>) -> Response<Body> {
+pub(super) async fn debug_vars(http: &Http, request: &Request<()>) -> Response<Body> {
     if let Some(rejection) = response::reject_unless_get(request) {
         return rejection;
     }
+    let raft_status = http.member.fetch_raft_status().await;
     let cmdline: Vec<String> = http.member.command_line().iter().map(|arg| quoted(arg)).collect();
     let metrics = http.metrics.collect();
     let number = |name: &str| {
@@ -84,7 +85,7 @@ pub(super) fn debug_vars(http: &Http, request: &Request<()>) -> Response<Body> {
         cmdline.join(","),
         number("os_fd_limit"),
         memory.join(","),
-        http.member.raft_status(),
+        raft_status,
     );
     response::ok("application/json; charset=utf-8", chunked(body))
 }

@@ -144,7 +144,7 @@ async fn route(http: &Arc<Http>, kind: ListenerKind, peer: &Peer, request: Reque
         "/health" => health::health(http, &request).await,
         "/diagnostics" => endpoints::diagnostics(http, &request),
         "/version" if client => endpoints::version(http, &request),
-        "/debug/vars" if client => endpoints::debug_vars(http, &request),
+        "/debug/vars" if client => endpoints::debug_vars(http, &request).await,
         "/debug/requests" | "/debug/events" if client && http.options.trace_pages => endpoints::trace(&path),
         path => {
             if let Some(name) = path.strip_prefix("/debug/pprof/")

@@ -134,8 +134,14 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Reads one key, after a read index unless `serializable`. An authorization failure counts as healthy. The
     /// endpoint prints the error.
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), String>>;
-    /// The value of `raft.status` in `/debug/vars`: a JSON object.
-    fn raft_status(&self) -> String;
+    /// The value of `raft.status` in `/debug/vars`, in JSON, for a source that has it at hand.
+    fn raft_status(&self) -> String {
+        "null".to_owned()
+    }
+    /// As [`StatusSource::raft_status`], for a source that has to ask for it.
+    fn fetch_raft_status(&self) -> BoxFuture<String> {
+        Box::pin(std::future::ready(self.raft_status()))
+    }
     /// The JSON of `/diagnostics`, which anyone may read; `None` without a recorder.
     fn diagnostics(&self) -> Option<Vec<u8>> {
         None

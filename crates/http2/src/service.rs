@@ -117,6 +117,7 @@ impl Context {
 pub struct Metadata {
     fields: Vec<(Bytes, Bytes)>,
     pub(crate) is_grpc_go: bool,
+    pub(crate) has_skipped_handshake: bool,
 }
 
 impl Metadata {
@@ -142,6 +143,11 @@ impl Metadata {
     /// Whether `user-agent` names grpc-go.
     pub fn is_grpc_go(&self) -> bool {
         self.is_grpc_go
+    }
+
+    /// Whether the connection sent a request before it acknowledged the server's SETTINGS, as nginx does.
+    pub fn has_skipped_handshake(&self) -> bool {
+        self.has_skipped_handshake
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {

@@ -149,9 +149,12 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
         let is_gzip = head.encoding.is_some();
         let deadline = head.timeout.and_then(|timeout| self.wire.now.checked_add(timeout));
+        self.has_skipped_handshake |= !self.wire.autotune.is_acknowledged();
+        let mut metadata = head.metadata;
+        metadata.has_skipped_handshake = self.has_skipped_handshake;
         let cx = Context {
             connection: self.connection.clone(),
-            metadata: head.metadata,
+            metadata,
             deadline,
         };
         if let Some(at) = deadline {

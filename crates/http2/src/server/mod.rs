@@ -106,6 +106,8 @@ struct Server<S, H> {
     lingering: usize,
     pings: Pings,
     drain: Drain,
+    /// See [`crate::Metadata::has_skipped_handshake`].
+    has_skipped_handshake: bool,
 }
 
 impl<S: Service, H: HttpHandler> Server<S, H> {
@@ -133,6 +135,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
             head: RequestHead::default(),
             deadlines: Deadlines::default(),
             lingering: 0,
+            has_skipped_handshake: false,
             pings: Pings { last: None, strikes: 0 },
             drain: Drain::NotStarted,
         }

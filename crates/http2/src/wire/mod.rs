@@ -170,7 +170,7 @@ pub(crate) struct Wire<T> {
     settings_seen: bool,
     next_local_stream: u32,
     overhead_limiter: OverheadLimiter,
-    autotune: autotune::Autotune,
+    pub autotune: autotune::Autotune,
 }
 
 impl<T> Wire<T> {

@@ -35,8 +35,9 @@ pub const DEFAULT_PRIORITY: u32 = 50;
 const ROUNDS_PER_ELECTION: u32 = 3;
 /// Without a sign of trouble, paths are checked once in this many election timeouts.
 const CALM_PATH_CHECK_ELECTIONS: u32 = 10;
-/// A member is stalled after two election timeouts without progress, plus this multiple of the cluster's jitter. On
-/// links that lose a tenth of their packets, TCP's backoff alone causes gaps of that length.
+/// A member is stalled after this many election timeouts without progress, plus [`JITTER_FACTOR`] times the jitter.
+const STALL_ELECTIONS: u32 = 2;
+/// On links that lose a tenth of their packets, TCP's backoff alone causes gaps of this multiple of the cluster's jitter.
 const JITTER_FACTOR: u32 = 12;
 const MAX_PATIENCE_ELECTIONS: u32 = 15;
 /// The recovery time doubles with each relapse, at most this often.
@@ -368,7 +369,8 @@ impl Fitness {
     /// for all lengthens it, and one that is bad for this member alone does not.
     fn patience(&self) -> Duration {
         let jitter = self.peers.median_jitter().unwrap_or_else(|| self.probes.jitter());
-        (2 * self.election + jitter.saturating_mul(JITTER_FACTOR)).min(MAX_PATIENCE_ELECTIONS * self.election)
+        (STALL_ELECTIONS * self.election + jitter.saturating_mul(JITTER_FACTOR))
+            .min(MAX_PATIENCE_ELECTIONS * self.election)
     }
 
     fn calm(&self) -> Duration {
@@ -393,7 +395,12 @@ impl Fitness {
         }
         let was_fit = self.verdict == Verdict::Fit;
         let is_alone_with_it = self.probes.has_completed() && self.others_may_serve(seen);
-        if is_alone_with_it && wait.time >= if was_fit { self.patience() } else { self.election } {
+        let limit = if self.verdict.is_stalled() {
+            self.election
+        } else {
+            self.patience()
+        };
+        if is_alone_with_it && wait.time >= limit {
             let relapses = match self.stall {
                 Some((_, _, relapses)) if !was_fit => relapses,
                 Some((_, at, relapses)) if self.is_recent(Some(at + self.recovery(relapses)), RELAPSE_ELECTIONS) => {

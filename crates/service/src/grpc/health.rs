@@ -7,7 +7,7 @@ use api::pb::health::{HealthCheckRequest, HealthCheckResponse, HealthListRespons
 use api::{Code, Status};
 use bytes::Bytes;
 use http2::Encoded;
-use member::fitness::Verdict;
+use member::fitness::Cause;
 
 use super::decode;
 use super::streams::{Requests, Responses};
@@ -16,11 +16,12 @@ use crate::node::Node;
 /// As in etcd, the only known service name is the empty one, which stands for the whole server.
 const SERVICES: [&str; 1] = [""];
 
-/// A degraded member is still serving: a client that follows this status would not use it even as its only endpoint.
+/// As in etcd, a stall does not count: this status is a common liveness probe, and a client that follows it would not
+/// use its only endpoint even for serializable reads.
 fn status(node: &Node) -> HealthCheckResponse {
-    let status = match node.health_verdict() {
-        Verdict::Fit | Verdict::Degraded(_) => ServingStatus::Serving,
-        Verdict::Stalled(_) => ServingStatus::NotServing,
+    let status = match node.unhealthy_cause() {
+        Some(Cause::Damaged) => ServingStatus::NotServing,
+        _ => ServingStatus::Serving,
     };
     HealthCheckResponse { status: status as i32 }
 }

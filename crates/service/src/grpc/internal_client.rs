@@ -64,7 +64,7 @@ impl InternalClient {
             self.caller.clone(),
             Requests::Gateway(incoming, None),
             Responses::Gateway(outgoing, None),
-            std::future::pending(),
+            false,
         );
         tokio::spawn(serving);
         InternalWatch { responses }

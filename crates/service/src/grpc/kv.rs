@@ -10,6 +10,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Code, Status};
 use bytes::Bytes;
 use http2::{Encoded, Regenerator, Reply};
+use member::admission::mixed::Precheck;
 use member::apply::Response;
 use member::auth::{Auth, AuthInfo};
 use member::propose::Body;
@@ -51,7 +52,7 @@ pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, mess
     let node = node.clone();
     reply_later(tracker, async move {
         if !request.serializable && is_direct {
-            node.read_index_unless(|| redirect::displaced_read(&node, &caller, &message))
+            node.read_index_unless(|waited| redirect::displaced_read(&node, &caller, &message, waited))
                 .await?;
         } else if !request.serializable {
             node.read_index().await?;
@@ -192,7 +193,7 @@ pub async fn range_stream(
     responses: Responses,
 ) -> Result<(), Status> {
     let message = requests.single().await?;
-    if node.is_redirecting() {
+    if node.is_stalled() {
         redirect::admit(&node, &caller, Method::RangeStream, &message).await?;
     }
     if let Some(tracer) = node.tracer() {
@@ -339,11 +340,36 @@ pub fn txn(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, messag
     }
     reply_later(tracker, async move {
         node.check_quota(quota::txn_cost(&request)).await?;
+        let precheck = Precheck::of(&request, node.cluster().version());
+        if precheck != Precheck::None {
+            Box::pin(check_reads(&node, &caller, &request, precheck)).await?;
+        }
         match node.propose_within_quotas(&caller, Request::Txn(request), message).await? {
             Response::Txn(response) => Ok(finish_txn(&node, response)),
             other => Err(unexpected_response(&other)),
         }
     })
+}
+
+/// Fails a transaction with a write that would fail at apply, as of a read index.
+async fn check_reads(
+    node: &Arc<Node>,
+    caller: &Caller,
+    txn: &pb::TxnRequest,
+    precheck: Precheck,
+) -> Result<(), Status> {
+    let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_txn(auth_info, txn, node.lessor());
+    // Kubernetes' transactions all read, and must not wait for a read index.
+    if precheck == Precheck::Permissions && check(node.auth(), &node.identify(caller).await?).is_ok() {
+        return Ok(());
+    }
+    node.read_index().await?;
+    let validate = async || {
+        let (task_node, txn) = (node.clone(), txn.clone());
+        let validate = move || task_node.store().validate_txn(&txn).map_err(|error| task_node.read_error(error));
+        node.pools().reads.run(caller.client(), validate).await?
+    };
+    node.read_authorized(caller, check, || validate()).await
 }
 
 async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> Result<Encoded, Status> {

@@ -12,8 +12,10 @@ use member::auth::{Auth, AuthInfo};
 use member::propose::Body;
 use member::quota;
 use member::request::Request;
+use parking_lot::Mutex;
 
 use super::kv::unexpected_response;
+use super::redirect;
 use super::streams::{Requests, Responses};
 use super::{Method, decode};
 use crate::auth::Caller;
@@ -65,11 +67,22 @@ pub async fn keep_alive(
 ) -> Result<(), Status> {
     let mut renewals = FuturesOrdered::new();
     let mut end = None;
+    // Since when renewals have been in flight without a response.
+    let waiting_since = Mutex::new(None);
+    let is_overdue = || {
+        waiting_since
+            .lock()
+            .is_some_and(|since| node.now() > since + node.limits().election / 4)
+    };
+    let mut displaced = std::pin::pin!(redirect::displaced_renewals(&node, &caller, is_overdue));
     loop {
         tokio::select! {
             biased;
             request = requests.next(), if end.is_none() && renewals.len() < MAX_RENEWALS => match request {
-                Ok(Some(message)) => renewals.push_back(renew(&node, &caller, message)),
+                Ok(Some(message)) => {
+                    waiting_since.lock().get_or_insert_with(|| node.now());
+                    renewals.push_back(renew(&node, &caller, message));
+                }
                 Ok(None) => end = Some(Ok(())),
                 Err(status) => {
                     if status.code != Code::Canceled {
@@ -89,7 +102,9 @@ pub async fn keep_alive(
                 for response in done {
                     responses.send(response?).await?;
                 }
+                *waiting_since.lock() = (!renewals.is_empty()).then(|| node.now());
             }
+            status = &mut displaced, if !renewals.is_empty() => return Err(status),
             else => return end.unwrap_or(Ok(())),
         }
     }

@@ -14,6 +14,7 @@ use compat::sizes;
 use http2::Encoded;
 use member::apply::Response;
 use member::propose::Body;
+use prost::Message;
 use telemetry::log::{self, field};
 
 use super::decode;
@@ -135,6 +136,9 @@ pub async fn hash_kv(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<
 /// Snapshot messages per task on the read pool. Scheduling a task costs more than reading one message.
 const CHUNKS_PER_TASK: usize = 2;
 
+const EARLY_COMMIT_WARNING: &str = "this snapshot may lack acknowledged writes, because it was taken without a quorum \
+    and EarlyCommit is on; to keep them, recover from the data directories with etcdutl recover";
+
 /// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
 /// client holds no thread and no buffer. Its read view does keep pages from being reused.
 pub async fn snapshot(
@@ -144,13 +148,15 @@ pub async fn snapshot(
     responses: Responses,
 ) -> Result<(), Status> {
     let _: pb::SnapshotRequest = decode(requests.single().await?)?;
-    // A follower may have acknowledged writes that this leader has yet to commit. Without a quorum, it saves what it has.
-    if node.leads() {
-        node.catch_up().await;
+    // With early commits, a follower may have acknowledged writes that even the leader has yet to commit.
+    let may_lack_writes = node.commits_early() && !node.catch_up().await;
+    if may_lack_writes {
+        log::warn(EARLY_COMMIT_WARNING, &[]);
     }
     node.commit().await?;
     let started = Instant::now();
     let mut reader = SnapshotReader::new(&node);
+    reader.may_lack_writes = may_lack_writes;
     let (task_node, view) = (node.clone(), reader.view.clone());
     let verify = move || task_node.verify_copy(|| view.verify());
     node.pools().scans.run(caller.client(), verify).await??;
@@ -188,6 +194,7 @@ struct SnapshotReader {
     offset: u64,
     hash: Context,
     is_done: bool,
+    may_lack_writes: bool,
 }
 
 impl SnapshotReader {
@@ -198,6 +205,7 @@ impl SnapshotReader {
             offset: 0,
             hash: Context::new(&SHA256),
             is_done: false,
+            may_lack_writes: false,
         }
     }
 
@@ -221,11 +229,17 @@ impl SnapshotReader {
             self.offset += chunk.len() as u64;
             chunk
         };
-        Ok(Some(Encoded::message(&pb::SnapshotResponse {
+        let response = pb::SnapshotResponse {
             header: None,
             remaining_bytes: self.view.image_size() - self.offset,
             blob: Bytes::from(blob),
             version: self.version.clone(),
-        })))
+        };
+        if self.is_done && self.may_lack_writes {
+            let text = EARLY_COMMIT_WARNING.to_owned();
+            let parts = [response.encode_to_vec(), api::SnapshotWarning { text }.encode_to_vec()];
+            return Ok(Some(Encoded::from(parts.concat())));
+        }
+        Ok(Some(Encoded::message(&response)))
     }
 }

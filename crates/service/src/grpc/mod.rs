@@ -17,6 +17,7 @@ mod lock;
 mod maintenance;
 mod membership;
 mod redirect;
+mod resume_points;
 mod session;
 mod status;
 mod streams;
@@ -55,7 +56,7 @@ impl Services {
     /// Handles a unary call. The reply is ready immediately if the handler does not have to wait.
     fn handle_unary(&self, index: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[index];
-        if !self.node.is_redirecting() {
+        if !self.node.is_stalled() {
             return self.serve_unary(entry, caller, message);
         }
         let services = self.clone();
@@ -80,7 +81,7 @@ impl Services {
         dispatch(&self.node, entry, caller, message, true)
     }
 
-    /// Runs a streaming call until it ends, the leader that it requires is lost, or this member is unfit or stopping.
+    /// Runs a streaming call until it ends, the leader that it requires is lost, or this member is stalled or stopping.
     fn handle_stream(
         &self,
         index: usize,
@@ -90,12 +91,13 @@ impl Services {
     ) -> BoxFuture<Result<(), http2::Status>> {
         let entry = &METHODS[index];
         let (services, method) = (self.clone(), entry.method);
-        let needs_leader = caller.needs_leader();
+        // A watch may be moved instead, which its handler decides.
+        let ends_without_leader = caller.needs_leader() && method != Method::Watch;
         // A client cannot resume a RangeStream on another member, so it continues during the drain.
         let must_finish = entry.method == Method::RangeStream;
         Box::pin(async move {
             let node = &services.node;
-            if node.is_redirecting() && !must_finish {
+            if node.is_stalled() && !must_finish {
                 redirect::admit_stream(node, &caller, method).await.map_err(to_transport)?;
             }
             let address = caller.address();
@@ -105,7 +107,7 @@ impl Services {
             let running = serve_stream(node.clone(), caller, method, requests, responses);
             let result = tokio::select! {
                 result = running => result,
-                () = node.leadership().wait_lost(), if needs_leader => Err(Error::NoLeader.into()),
+                () = node.leadership().wait_lost(), if ends_without_leader => Err(Error::NoLeader.into()),
                 // The client reconnects to another member, and resumes from what it has received.
                 () = node.wait_leaving(), if !must_finish => Err(Status::from(Error::Stopped).unprocessed()),
             };
@@ -303,16 +305,11 @@ async fn serve_stream(
     requests: Requests,
     responses: Responses,
 ) -> Result<(), Status> {
-    let (own_node, own_caller) = (node.clone(), caller.clone());
-    let displaced = redirect::displaced_stream(&own_node, &own_caller, method);
     match method {
-        Method::Watch => watch::serve(node, caller, requests, responses, displaced).await,
+        Method::Watch => watch::serve(node, caller, requests, responses, true).await,
         Method::LeaseKeepAlive => {
-            let renewing = async {
-                node.try_catch_up_for_jwt(&caller).await;
-                lease::keep_alive(node, caller, requests, responses).await
-            };
-            unless(displaced, renewing).await
+            node.try_catch_up_for_jwt(&caller).await;
+            lease::keep_alive(node, caller, requests, responses).await
         }
         Method::RangeStream => kv::range_stream(node, caller, requests, responses).await,
         Method::Snapshot => {
@@ -323,21 +320,8 @@ async fn serve_stream(
             maintenance::snapshot(node, caller, requests, responses).await
         }
         Method::HealthWatch => health::watch(&node, requests, responses).await,
-        Method::Observe => {
-            unless(displaced, election::observe(InternalClient { node, caller }, requests, responses)).await
-        }
+        Method::Observe => election::observe(InternalClient { node, caller }, requests, responses).await,
         _ => Err(Status::new(Code::Internal, "a unary method was called as a streaming one")),
-    }
-}
-
-/// Runs a stream, unless it has to end with another status first.
-async fn unless(
-    ended: impl Future<Output = Status>,
-    stream: impl Future<Output = Result<(), Status>>,
-) -> Result<(), Status> {
-    tokio::select! {
-        result = stream => result,
-        status = ended => Err(status),
     }
 }
 

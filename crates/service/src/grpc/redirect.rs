@@ -1,9 +1,11 @@
-//! Which calls an unfit member sends elsewhere. `node::redirects` decides for each client.
+//! Which calls a stalled member sends elsewhere. `node::redirects` decides for each client.
+
+use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use api::{Error, Status};
 use bytes::Bytes;
-use member::fitness::Verdict;
+use member::fitness::Cause;
 
 use super::{Method, decode, kv};
 use crate::auth::Caller;
@@ -42,62 +44,48 @@ pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message:
     Ok(())
 }
 
-/// Completes when a read that still waits for its read index must be retried on another member.
-pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8]) -> Status {
-    let is_grpc = matches!(caller, Caller::Grpc(_));
-    node.displaced(
-        Redirectable {
-            caller,
-            method: Method::Range,
-            message,
-        },
-        |verdict| is_grpc && verdict.is_stalled(),
-    )
-    .await
+/// Completes when a read that has `waited` for its read index must be retried on another member.
+pub(super) async fn displaced_read(node: &Node, caller: &Caller, message: &[u8], waited: Duration) -> Status {
+    let method = Method::Range;
+    node.displaced_read(Redirectable { caller, method, message }, waited).await
 }
 
-/// Whether to close a stream. A client that does not reopen it would report an error, so its stream closes only if it
-/// requires a leader.
-fn is_movable(method: Method, caller: &Caller, verdict: Verdict) -> bool {
-    let resumes = caller.reopens_streams();
-    match method {
-        Method::Watch if resumes => true,
-        // Renewals need no disk, and reopening their stream takes clientv3 half a second of the lease.
-        Method::LeaseKeepAlive if resumes => verdict.is_stalled(),
-        Method::Watch | Method::LeaseKeepAlive | Method::Observe => verdict.is_stalled() && caller.needs_leader(),
-        _ => false,
+fn stream(caller: &Caller, method: Method) -> Redirectable<'_> {
+    Redirectable {
+        caller,
+        method,
+        message: &[],
     }
 }
 
 /// As [`admit`], for a new stream.
 pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -> Result<(), Status> {
-    if is_movable(method, caller, node.progress().verdict()) {
-        return node
-            .admit(Redirectable {
-                caller,
-                method,
-                message: &[],
-            })
-            .await;
+    if matches!(method, Method::Watch | Method::LeaseKeepAlive) && caller.reopens_streams() {
+        return node.admit(stream(caller, method)).await;
     }
     node.admit_local(caller);
     Ok(())
 }
 
-/// Completes when a running stream must end, so that its client reopens it on another member.
-pub(super) async fn displaced_stream(node: &Node, caller: &Caller, method: Method) -> Status {
-    let stream = Redirectable {
-        caller,
-        method,
-        message: &[],
-    };
-    let status = node.displaced(stream, |verdict| is_movable(method, caller, verdict)).await;
-    // Other clients know this error from etcd. clientv3 would report it instead of reopening the stream.
-    if !caller.reopens_streams() && node.progress().leader() == 0 {
-        return Status {
-            unprocessed: status.unprocessed,
-            ..Error::NoLeader.into()
-        };
+/// Completes when a watch stream must end, also for lack of a leader.
+///
+/// A stalled member cannot know of a compaction that the others have run since, after which a moved watch would fail.
+/// So it moves only watches that require a leader: their clients prefer an error to silence.
+pub(super) async fn ended_watch(node: &Node, caller: &Caller, can_resume: impl Fn() -> bool) -> Status {
+    let call = stream(caller, Method::Watch);
+    let is_movable =
+        |cause| (caller.needs_leader() || cause == Cause::Damaged && caller.reopens_streams()) && can_resume();
+    tokio::select! {
+        status = node.displaced_stream(call, is_movable) => status,
+        () = node.leadership().wait_lost(), if caller.needs_leader() => {
+            let moved = if caller.reopens_streams() && can_resume() { node.redirect_leaderless(call) } else { None };
+            moved.unwrap_or_else(|| Error::NoLeader.into())
+        }
     }
-    status
+}
+
+/// Completes when a keep-alive stream must end. Renewals need no disk, so many stalled members still serve them.
+pub(super) async fn displaced_renewals(node: &Node, caller: &Caller, is_overdue: impl Fn() -> bool) -> Status {
+    let is_movable = |_| caller.reopens_streams() && is_overdue();
+    node.displaced_stream(stream(caller, Method::LeaseKeepAlive), is_movable).await
 }

@@ -7,20 +7,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::pb::etcdserverpb::watch_request::RequestUnion;
-use api::pb::etcdserverpb::{ResponseHeader, WatchProgressRequest, WatchRequest};
+use api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use api::{Code, Error, Status};
 use host::failpoint;
 use http2::Encoded;
 use mvcc::watch::{Polled, RawWatchResponse, WatchStream, progress_interval};
+use parking_lot::Mutex;
 use recorder::{Client, Counts, event_key};
 use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use world::Rng;
 
+use super::resume_points::ResumePoints;
 use super::streams::{Requests, Responses};
 use super::watch_permissions::WatchPermissions;
-use super::{Method, decode};
+use super::{Method, decode, redirect};
 use crate::auth::Caller;
 use crate::node::Node;
 
@@ -30,15 +32,18 @@ const MAX_BACKLOG: usize = 1024;
 /// Events of at least this average size are sent from their shared buffers, without a copy.
 const SHARED_EVENT_BYTES: usize = 4096;
 
-/// Serves a watch stream until the client cancels it or an error occurs. It ends with the status of `displaced`.
+/// Serves a watch stream until the client cancels it or an error occurs, or it must move to another member.
+/// `is_direct` is false for one step of a larger call, such as a lock, which never moves.
 pub async fn serve(
     node: Arc<Node>,
     caller: Caller,
     mut requests: Requests,
     responses: Responses,
-    displaced: impl Future<Output = Status>,
+    is_direct: bool,
 ) -> Result<(), Status> {
-    let (mut displaced, mut first_revision) = (std::pin::pin!(displaced), node.store().revision());
+    let resume_points = Mutex::new(ResumePoints::default());
+    let can_resume = || resume_points.lock().survive(node.store().compact_revision());
+    let mut ended = std::pin::pin!(redirect::ended_watch(&node, &caller, can_resume));
     let wake = Arc::new(Notify::new());
     let waker = wake.clone();
     let stream = Arc::new(node.store().watch_hub().open_stream(Arc::new(move || waker.notify_one())));
@@ -46,7 +51,7 @@ pub async fn serve(
     let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let _listed = node.list_watch_stream(&stream, &caller);
-    let mut sender = ResponseSender::new(&node, &caller, &stream, &responses);
+    let mut sender = ResponseSender::new(&node, &caller, &stream, &responses, &resume_points);
     let (mut half_closed, mut got_request, mut lagging) = (false, false, None);
     loop {
         // After a request for old revisions, read the requests that follow it first, so that one scan of the history
@@ -59,16 +64,7 @@ pub async fn serve(
             (blocked || stream.is_behind()).then(|| lagging.unwrap_or_else(|| node.mark_lagging(&stream, &caller)));
         tokio::select! {
             biased;
-            status = &mut displaced => {
-                // The client resumes after its last event. For a quiet key, that revision may have been compacted.
-                if node.store().compact_revision() > first_revision {
-                    let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-                    stream.handle(WatchRequest { request_union });
-                    sender.needs_poll = true;
-                    sender.send().await?;
-                }
-                return Err(status);
-            }
+            status = &mut ended, if is_direct => return Err(status),
             request = requests.next(), if !half_closed && stream.backlog() < MAX_BACKLOG => match request {
                 Ok(Some(message)) => {
                     if let Some(tracer) = node.tracer() {
@@ -77,9 +73,7 @@ pub async fn serve(
                     let request = decode::<WatchRequest>(message.clone())?;
                     let permitted = sender.permissions.check(&node, &request).await;
                     if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
-                        if create.start_revision > 0 {
-                            first_revision = first_revision.min(create.start_revision);
-                        }
+                        resume_points.lock().requested(create.start_revision);
                         node.audit_stream(Method::Watch, &caller, &message, &permitted);
                     }
                     match permitted {
@@ -114,6 +108,7 @@ struct ResponseSender<'s> {
     caller: &'s Caller,
     stream: &'s Arc<WatchStream>,
     responses: &'s Responses,
+    resume_points: &'s Mutex<ResumePoints>,
     permissions: WatchPermissions<'s>,
     client: Client,
     /// The hub may have more responses.
@@ -129,12 +124,14 @@ impl<'s> ResponseSender<'s> {
         caller: &'s Caller,
         stream: &'s Arc<WatchStream>,
         responses: &'s Responses,
+        resume_points: &'s Mutex<ResumePoints>,
     ) -> ResponseSender<'s> {
         ResponseSender {
             node,
             caller,
             stream,
             responses,
+            resume_points,
             permissions: WatchPermissions::new(node, caller),
             client: Client::default(),
             needs_poll: false,
@@ -162,6 +159,7 @@ impl<'s> ResponseSender<'s> {
             let started = Instant::now();
             failpoint("beforeSendWatchResponse").await;
             self.responses.send(encode(&response, &self.header)).await?;
+            self.resume_points.lock().sent(&response);
             observe_send(self.node.metrics(), &response, started);
             self.record_traffic(&response);
             if response.canceled {

@@ -19,6 +19,9 @@ use crate::queues::RaftCommand;
 /// Streams that require a leader are cancelled only after this many election timeouts without one, because reopening a
 /// stream costs more than retrying a request.
 const MAX_NO_LEADER_CHECKS: u32 = 3;
+/// etcd gives up on its leader up to an election timeout later than a fast failover does. So those streams also last for
+/// this many election timeouts after the leader's last confirmation.
+const MIN_SILENT_ELECTIONS: u32 = 4;
 
 /// Notifications about leadership. The leader's ID is in `Progress`.
 #[derive(Default)]
@@ -60,8 +63,10 @@ pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
     loop {
         tokio::time::sleep(election_timeout).await;
         leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
+        let is_recent = |at| node.now() < at + MIN_SILENT_ELECTIONS * election_timeout;
+        let was_just_confirmed = node.progress().current_at().is_some_and(is_recent);
         // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
-        if leaderless_checks >= MAX_NO_LEADER_CHECKS && !node.progress().expects_leader() {
+        if leaderless_checks >= MAX_NO_LEADER_CHECKS && !was_just_confirmed && !node.progress().expects_leader() {
             node.leadership.lost.notify_waiters();
         }
     }

@@ -137,6 +137,8 @@ pub struct Node {
     quarantined: Quarantined,
     reads: Reads,
     redirects: Redirects,
+    /// The feature gate `EarlyCommit`.
+    commits_early: bool,
     /// Compactions that are scheduled and not finished.
     compactions: watch::Sender<usize>,
     removed: Notify,
@@ -219,6 +221,7 @@ impl Node {
             proposals: Proposals::default(),
             quarantined: Quarantined::default(),
             reads: Reads::default(),
+            commits_early: config.feature_gates.is_on("EarlyCommit"),
             redirects: Redirects::new(config.feature_gates.is_on("StepAside"), config.request_timeout()),
             compactions: watch::Sender::default(),
             removed: Notify::new(),

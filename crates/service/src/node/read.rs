@@ -42,12 +42,16 @@ impl Node {
 
     /// Waits until this member has applied every write that any member acknowledged before this call.
     pub async fn read_index(&self) -> Result<(), Status> {
-        self.await_read(RaftCommand::Read, std::future::pending).await
+        self.await_read(RaftCommand::Read, |_| std::future::pending()).await
     }
 
-    /// As [`Node::read_index`], but fails with the result of `abandon`. That starts only after an election timeout, so
-    /// it costs a timely read nothing.
-    pub(crate) async fn read_index_unless<F>(&self, abandon: impl FnOnce() -> F) -> Result<(), Status>
+    pub(crate) fn commits_early(&self) -> bool {
+        self.commits_early
+    }
+
+    /// As [`Node::read_index`], but fails with the result of `abandon`. Unless the member is stalled, that starts
+    /// only after an election timeout, so it costs a timely read nothing. Its argument is the time waited so far.
+    pub(crate) async fn read_index_unless<F>(&self, abandon: impl FnOnce(Duration) -> F) -> Result<(), Status>
     where
         F: Future<Output = Status>,
     {
@@ -57,15 +61,18 @@ impl Node {
     /// As [`Node::read_index`], but a leader skips the wait for the apply if it has applied an entry of its own term,
     /// and no unapplied entry grants or revokes one of these leases.
     pub(crate) async fn confirm_leases(&self, leases: Vec<LeaseId>) -> Result<(), Status> {
-        self.await_read(|context| RaftCommand::Input(Input::Confirm(context, leases)), std::future::pending)
-            .await
+        self.await_read(
+            |context| RaftCommand::Input(Input::Confirm(context, leases)),
+            |_| std::future::pending(),
+        )
+        .await
     }
 
     /// As [`Node::confirm_leases`] without leases, where this follower counts towards the quorum.
     pub(crate) async fn confirm_with(&self, witness: Witness) -> Result<(), Status> {
         self.await_read(
             |context| RaftCommand::Input(Input::ConfirmWith(context, witness)),
-            std::future::pending,
+            |_| std::future::pending(),
         )
         .await
     }
@@ -73,7 +80,7 @@ impl Node {
     async fn await_read<F: Future<Output = Status>>(
         &self,
         command: impl FnOnce(ReadContext) -> RaftCommand,
-        abandon: impl FnOnce() -> F,
+        abandon: impl FnOnce(Duration) -> F,
     ) -> Result<(), Status> {
         if self.reads_are_local() {
             return Ok(());
@@ -90,15 +97,15 @@ impl Node {
             ],
         };
         self.raft.execute_batched(command(ReadContext(id)));
-        let election = self.limits.election;
-        let result = match wait(&mut receiver, election).await {
+        let first_wait = if self.is_stalled() { Duration::ZERO } else { self.limits.election };
+        let result = match wait(&mut receiver, first_wait).await {
             Err(status) if status.is(Error::Timeout) => {
-                let rest = wait(&mut receiver, self.limits.request_timeout.saturating_sub(election));
+                let rest = wait(&mut receiver, self.limits.request_timeout.saturating_sub(first_wait));
                 Box::pin(async {
                     tokio::select! {
                         biased;
                         result = rest => result,
-                        status = abandon() => Err(status),
+                        status = abandon(first_wait) => Err(status),
                     }
                 })
                 .await

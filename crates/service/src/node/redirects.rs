@@ -10,7 +10,7 @@ use api::methods::Method;
 use api::{Code, Status};
 use gateway::Peer;
 use http2::BoxFuture;
-use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
+use member::fitness::redirect::{self, Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -20,15 +20,25 @@ use crate::auth::Caller;
 
 /// How often a call that waits for a decision asks again.
 const DECISION_POLL: Duration = Duration::from_millis(20);
-/// How often an unfit member reconsiders the streams that it still serves.
-const UNFIT_POLL: Duration = Duration::from_secs(1);
+/// How often a stalled member reconsiders the streams that it still serves.
+const STREAM_POLL: Duration = Duration::from_millis(250);
+/// A request up to this size passes a link that loses large packets.
+const SMALL_REQUEST_BYTES: usize = 512;
+
+/// A verdict of `Stalled`.
+#[derive(Clone, Copy, PartialEq)]
+struct Stall {
+    cause: Cause,
+    /// From this time on, the member sends clients elsewhere.
+    lasting_from: Duration,
+}
 
 pub(super) struct Redirects {
     /// The feature gate `StepAside`.
     is_enabled: bool,
-    /// The verdict is not `Fit`. It is all that a fit member's calls read here.
-    is_unfit: AtomicBool,
-    verdict: watch::Sender<Verdict>,
+    /// Whether there is a stall. It is all that a working member's calls read here.
+    is_stalled: AtomicBool,
+    stall: watch::Sender<Option<Stall>>,
     redirector: Mutex<Redirector>,
     /// For each open connection, the signal to send GOAWAY.
     drains: Mutex<BTreeMap<Connection, Arc<Notify>>>,
@@ -38,8 +48,8 @@ impl Redirects {
     pub(super) fn new(is_enabled: bool, request_timeout: Duration) -> Redirects {
         Redirects {
             is_enabled,
-            is_unfit: AtomicBool::new(false),
-            verdict: watch::Sender::default(),
+            is_stalled: AtomicBool::new(false),
+            stall: watch::Sender::default(),
             redirector: Mutex::new(Redirector::new(request_timeout)),
             drains: Mutex::default(),
         }
@@ -55,16 +65,18 @@ fn identify(connection: &http2::Connection) -> Connection {
     }
 }
 
-/// An HTTP proxy passes its client's user agent on, but does not retry like that client.
+/// An HTTP proxy passes its client's user agent on, but does not retry like that client. It adds a header, or, unlike
+/// grpc-go, does not wait for the server's handshake.
 fn is_grpc_go(caller: &Caller) -> bool {
     let Caller::Grpc(context) = caller else { return false };
     let metadata = &context.metadata;
-    metadata.is_grpc_go() && !metadata.iter().any(|(name, _)| name == "via" || name.starts_with(b"x-forwarded-"))
+    let is_forwarded = || metadata.iter().any(|(name, _)| name == "via" || name.starts_with(b"x-forwarded-"));
+    metadata.is_grpc_go() && !metadata.has_skipped_handshake() && !is_forwarded()
 }
 
-/// clientv3 fetches a new token for each stream. A stream that requires a leader has asked to end all the same.
-fn logs_in_to_reopen(caller: &Caller, method: Method) -> bool {
-    is_grpc_go(caller) && method != Method::Range && caller.token().is_some() && !caller.needs_leader()
+/// Both clientv3 and our own client send their version. Only clientv3 uses grpc-go.
+fn is_own_client(caller: &Caller) -> bool {
+    matches!(caller, Caller::Grpc(context) if !context.metadata.is_grpc_go()) && caller.client_version().is_some()
 }
 
 /// A call, as far as it matters for sending it elsewhere.
@@ -74,6 +86,24 @@ pub(crate) struct Redirectable<'a> {
     pub method: Method,
     /// Empty for a stream that begins without one.
     pub message: &'a [u8],
+}
+
+impl Redirectable<'_> {
+    fn is_stream(&self) -> bool {
+        matches!(self.method, Method::Watch | Method::LeaseKeepAlive)
+    }
+
+    fn retries(&self) -> Retries {
+        if is_own_client(self.caller) {
+            Retries::Many
+        } else if !is_grpc_go(self.caller) || self.message.len() > MAX_RETRIED_BYTES {
+            Retries::Never
+        } else if self.is_stream() || self.method == Method::Range {
+            Retries::Many
+        } else {
+            Retries::Once
+        }
+    }
 }
 
 /// Tells the redirector when a connection has closed.
@@ -102,38 +132,59 @@ impl Node {
 
     pub(crate) fn set_verdict(&self, verdict: Verdict) {
         let redirects = &self.redirects;
-        if redirects.is_enabled {
-            redirects.redirector.lock().set_verdict(verdict);
-            redirects.is_unfit.store(verdict != Verdict::Fit, Ordering::Release);
-            redirects.verdict.send_replace(verdict);
+        if !redirects.is_enabled {
+            return;
         }
+        let delay = redirect::delay(verdict, self.limits.request_timeout, self.limits.election);
+        let earlier = redirects.stall.borrow().map_or(Duration::MAX, |stall| stall.lasting_from);
+        let stall = verdict.cause().zip(delay).map(|(cause, delay)| Stall {
+            cause,
+            lasting_from: earlier.min(self.now() + delay),
+        });
+        redirects.redirector.lock().set_verdict(verdict);
+        redirects.is_stalled.store(stall.is_some(), Ordering::Release);
+        // Each change wakes all streams.
+        redirects
+            .stall
+            .send_if_modified(|current| std::mem::replace(current, stall) != stall);
     }
 
     /// Whether calls must pass [`Node::admit`]. A learner serves no call that needs a quorum.
-    pub(crate) fn is_redirecting(&self) -> bool {
-        self.redirects.is_unfit.load(Ordering::Acquire) && !self.cluster().is_local_learner()
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.redirects.is_stalled.load(Ordering::Acquire) && !self.cluster().is_local_learner()
     }
 
-    /// The verdict for health checks. If no member can have a quorum, they behave as in etcd.
-    pub(crate) fn health_verdict(&self) -> Verdict {
+    /// The cause of a stall that has outlasted the request timeout, or of a quarantine.
+    pub(crate) fn lasting_stall(&self) -> Option<Cause> {
+        let stall = (*self.redirects.stall.borrow())?;
+        (self.now() >= stall.lasting_from).then_some(stall.cause)
+    }
+
+    /// As [`Node::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd.
+    pub(crate) fn unhealthy_cause(&self) -> Option<Cause> {
         if self.progress().outlook() == Outlook::QuorumGone {
-            Verdict::Fit
+            None
         } else {
-            *self.redirects.verdict.borrow()
+            self.lasting_stall()
         }
     }
 
-    /// Calls `check` now, whenever the verdict changes, and regularly while this member is unfit, until it has a result.
-    pub(crate) async fn watch_fitness<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
-        let mut verdict = self.redirects.verdict.subscribe();
+    /// Calls `check` now, whenever a stall begins or ends, and regularly while it lasts, until it has a result.
+    pub(crate) async fn watch_fitness<T>(&self, check: impl FnMut() -> Option<T>) -> T {
+        self.watch_stall(STREAM_POLL, check).await
+    }
+
+    async fn watch_stall<T>(&self, interval: Duration, mut check: impl FnMut() -> Option<T>) -> T {
+        let mut stall = self.redirects.stall.subscribe();
         loop {
-            let is_fit = *verdict.borrow_and_update() == Verdict::Fit;
+            let lasting_from = stall.borrow_and_update().map(|stall| stall.lasting_from);
             if let Some(result) = check() {
                 return result;
             }
+            let until_lasting = lasting_from.and_then(|from| from.checked_sub(self.now()));
             tokio::select! {
-                _ = verdict.changed() => {}
-                () = tokio::time::sleep(UNFIT_POLL), if !is_fit => {}
+                _ = stall.changed() => {}
+                () = tokio::time::sleep(until_lasting.unwrap_or(interval)), if lasting_from.is_some() => {}
             }
         }
     }
@@ -143,16 +194,11 @@ impl Node {
     pub(crate) fn hold_connection(self: &Arc<Node>, connection: &http2::Connection) -> BoxFuture<BoxFuture<()>> {
         let (open, drain) = (OpenConnection(self.clone(), identify(connection)), Arc::new(Notify::new()));
         self.redirects.drains.lock().insert(open.1, drain.clone());
-        let hold = self
-            .is_redirecting()
-            .then(|| self.redirector().connect(self.now(), open.1))
-            .flatten();
+        let hold = self.is_stalled().then(|| self.redirector().connect(self.now(), open.1)).flatten();
         Box::pin(async move {
             if let Some(hold) = hold {
-                let mut verdict = open.0.redirects.verdict.subscribe();
-                let was_stalled = verdict.borrow().is_stalled();
-                let has_improved = |verdict: &Verdict| *verdict == Verdict::Fit || was_stalled && !verdict.is_stalled();
-                let _ = tokio::time::timeout(hold.delay, verdict.wait_for(has_improved)).await;
+                let mut stall = open.0.redirects.stall.subscribe();
+                let _ = tokio::time::timeout(hold.delay, stall.wait_for(Option::is_none)).await;
             }
             let drained: BoxFuture<()> = Box::pin(async move {
                 let OpenConnection(node, connection) = &open;
@@ -176,32 +222,19 @@ impl Node {
     }
 
     /// Describes a gRPC call to the redirector. `None` for other callers, which cannot be told to retry.
-    fn describe(&self, Redirectable { caller, method, message }: Redirectable<'_>) -> Option<(Connection, Call)> {
+    fn describe(&self, call: Redirectable<'_>, arrived: Duration) -> Option<(Connection, Call)> {
+        let Redirectable { caller, method, message } = call;
         let Caller::Grpc(context) = caller else { return None };
-        let is_read = matches!(method, Method::Range | Method::RangeStream | Method::Watch | Method::LeaseKeepAlive);
-        // Both clientv3 and our own client send their version. Only clientv3 uses grpc-go.
-        let is_own_client = caller.client_version().is_some() && !context.metadata.is_grpc_go();
-        let call = Call {
+        let described = Call {
             digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((format!("{method:?}"), message)),
-            arrived: self.now(),
+            arrived,
             deadline: caller
                 .deadline()
                 .map(|at| self.now() + at.saturating_duration_since(Instant::now())),
             can_be_held: is_grpc_go(caller),
-            retries: match message.len() {
-                _ if is_own_client => Retries::Many,
-                bytes if bytes > MAX_RETRIED_BYTES => Retries::Never,
-                _ if is_read => Retries::Many,
-                _ => Retries::Once,
-            },
+            retries: call.retries(),
         };
-        Some((identify(&context.connection), call))
-    }
-
-    /// Peers that seem to have exited may only be rejecting this member's connections. That is too unlikely to risk an
-    /// error for a client that might not retry.
-    fn is_worth_moving(&self, caller: &Caller) -> bool {
-        is_grpc_go(caller) || caller.client_version().is_some() || self.progress().outlook() != Outlook::QuorumGone
+        Some((identify(&context.connection), described))
     }
 
     /// Carries out a decision. Returns the refusal that it calls for, if any.
@@ -209,40 +242,45 @@ impl Node {
         if decision == Decision::ServeAndDrain {
             self.redirects.drains.lock().get(&connection)?.notify_one();
         }
-        let cause = self.redirects.verdict.borrow().cause().unwrap_or(Cause::NoQuorum);
+        let cause = self.redirects.stall.borrow().map_or(Cause::NoQuorum, |stall| stall.cause);
         (decision == Decision::Refuse).then(|| {
             self.metrics.redirected_calls_total.inc();
             unfit_error(cause).unprocessed()
         })
     }
 
-    /// Decides whether an unfit member serves a new call that needs a quorum.
+    /// Whether the call fails here for lack of a leader, while another member may have one.
+    fn misses_leader(&self, caller: &Caller) -> bool {
+        let progress = self.progress();
+        caller.needs_leader() && !progress.expects_leader() && progress.outlook() != Outlook::QuorumGone
+    }
+
+    /// Whether a stalled member can complete this call all the same, as behind a wrong MTU.
+    fn can_complete(&self, call: Redirectable<'_>, cause: Cause) -> bool {
+        let is_recent = |at| self.now() < at + self.limits.election;
+        let is_small = call.message.len() <= SMALL_REQUEST_BYTES;
+        cause == Cause::WritesLost && is_small && self.progress().current_at().is_some_and(is_recent)
+    }
+
+    /// Decides whether a stalled member serves a new call that needs a quorum.
     ///
     /// # Errors
     /// The call is refused as unprocessed, so that the client retries it on another connection.
     pub(crate) async fn admit(&self, call: Redirectable<'_>) -> Result<(), Status> {
-        let caller = call.caller;
-        let Some((connection, mut call)) = self.describe(call).filter(|_| self.is_worth_moving(caller)) else {
+        let Some((connection, described)) = self.describe(call, self.now()) else {
             return Ok(());
         };
-        let mut is_new = true;
+        self.redirector().recognize(self.now(), connection, described);
         loop {
-            // Such a call fails at once with etcd's error, unless its client hides a refusal and may find a leader.
-            if caller.needs_leader() && !self.progress().expects_leader() {
-                if !(is_grpc_go(caller) || caller.reopens_streams()) || self.progress().outlook() == Outlook::QuorumGone
-                {
-                    return Ok(());
-                }
-                if call.retries == Retries::Once {
-                    call.retries = Retries::Many;
-                }
-            }
-            let decide = if std::mem::take(&mut is_new) {
-                Redirector::call
+            let cause = self.lasting_stall();
+            let decision = if self.misses_leader(call.caller) && (cause.is_some() || call.method == Method::Watch) {
+                self.redirector().reconsider_failing(self.now(), connection, described)
+            } else if cause.is_some_and(|cause| described.retries != Retries::Once || !self.can_complete(call, cause)) {
+                self.redirector().reconsider(self.now(), connection, described)
             } else {
-                Redirector::reconsider
+                self.admit_local(call.caller);
+                Decision::Serve
             };
-            let decision = decide(&mut self.redirector(), self.now(), connection, call);
             let Decision::WaitUntil(at) = decision else {
                 return self.carry_out(connection, decision).map_or(Ok(()), Err);
             };
@@ -250,7 +288,7 @@ impl Node {
         }
     }
 
-    /// Notes that an unfit member serves a call that needs no quorum.
+    /// Notes that a stalled member serves a call in any case, such as one that needs no quorum.
     pub(crate) fn admit_local(&self, caller: &Caller) {
         if let Caller::Grpc(context) = caller {
             let (mut redirector, connection) = (self.redirector(), identify(&context.connection));
@@ -261,24 +299,53 @@ impl Node {
         }
     }
 
-    /// Completes when a running call must end so that its client repeats it elsewhere. It must have had no effect.
-    pub(crate) async fn displaced(&self, call: Redirectable<'_>, applies: impl Fn(Verdict) -> bool) -> Status {
-        let (caller, method) = (call.caller, call.method);
-        self.watch_fitness(|| {
-            let verdict = *self.redirects.verdict.borrow();
-            let cause = verdict.cause().filter(|_| self.is_redirecting() && applies(verdict))?;
-            if !self.is_worth_moving(caller) {
-                return None;
-            }
-            let Some((connection, mut call)) = self.describe(call) else {
-                return Some(unfit_error(cause));
-            };
-            if logs_in_to_reopen(caller, method) {
-                call.retries = Retries::AfterLogin;
-            }
-            let decision = self.redirector().reconsider(self.now(), connection, call);
+    /// Completes when a read that has waited for this long must end, so that its client repeats it elsewhere.
+    pub(crate) async fn displaced_read(&self, call: Redirectable<'_>, waited: Duration) -> Status {
+        let described = self.describe(call, self.now().saturating_sub(waited));
+        let Some((connection, described)) = described.filter(|(_, call)| call.retries != Retries::Never) else {
+            return std::future::pending().await;
+        };
+        self.watch_stall(DECISION_POLL, || {
+            self.lasting_stall()?;
+            let decision = self.redirector().reconsider(self.now(), connection, described);
             self.carry_out(connection, decision)
         })
         .await
+    }
+
+    /// Completes when a stream must end, so that its client reopens it elsewhere.
+    pub(crate) async fn displaced_stream(&self, call: Redirectable<'_>, is_movable: impl Fn(Cause) -> bool) -> Status {
+        let opened = self.now();
+        self.watch_fitness(|| {
+            let cause = self.lasting_stall().filter(|cause| self.is_stalled() && is_movable(*cause))?;
+            // clientv3 fetches a new token for each stream, which needs a quorum. A failure ends the stream for good.
+            let caller = call.caller;
+            let needs_login = caller.reopens_streams() && caller.token().is_some() && !self.misses_leader(caller);
+            let described = self.describe(call, opened).filter(|(_, call)| call.retries != Retries::Never);
+            let Some((connection, mut described)) = described else {
+                // This client may reopen the stream here, so it must not end at once again.
+                if needs_login || self.now() < opened + self.limits.request_timeout {
+                    return None;
+                }
+                self.metrics.redirected_calls_total.inc();
+                return Some(unfit_error(cause));
+            };
+            if needs_login && described.can_be_held {
+                described.retries = Retries::AfterLogin;
+            }
+            let decision = self.redirector().reconsider(self.now(), connection, described);
+            self.carry_out(connection, decision)
+        })
+        .await
+    }
+
+    /// For a stream that ends for lack of a leader: a status with which its client reopens it elsewhere instead.
+    pub(crate) fn redirect_leaderless(&self, call: Redirectable<'_>) -> Option<Status> {
+        if !self.is_stalled() || !self.misses_leader(call.caller) || call.retries() == Retries::Never {
+            return None;
+        }
+        let (connection, described) = self.describe(call, Duration::ZERO)?;
+        let decision = self.redirector().reconsider_failing(self.now(), connection, described);
+        self.carry_out(connection, decision)
     }
 }

@@ -17,6 +17,8 @@ pub enum RaftCommand {
     Input(Input),
     /// Requests Raft's view of every member's progress.
     Status(oneshot::Sender<ReplicationStatus>),
+    /// Requests `raft.status` of `/debug/vars`.
+    StatusJson(oneshot::Sender<String>),
     /// Requests the best voter to take over from this leader.
     Successor(oneshot::Sender<Option<MemberId>>),
 }

@@ -6,9 +6,10 @@ use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
-use member::fitness::Verdict;
+use tokio::sync::oneshot;
 
 use crate::node::{Node, storage_version, unfit_error};
+use crate::queues::RaftCommand;
 
 /// Implements the gateway's `Pages` on a running [`Node`].
 pub struct MemberEndpoints {
@@ -49,7 +50,7 @@ impl StatusSource for MemberEndpoints {
     }
 
     fn unfitness(&self) -> Option<String> {
-        let cause = self.node.health_verdict().cause()?;
+        let cause = self.node.unhealthy_cause()?;
         Some(format!("{}: {}", cause.name(), cause.description()))
     }
 
@@ -79,7 +80,7 @@ impl StatusSource for MemberEndpoints {
                         age.as_secs()
                     ));
                 }
-                if let Verdict::Stalled(cause) = node.health_verdict() {
+                if let Some(cause) = node.unhealthy_cause() {
                     return Err(unfit_error(cause).message.into_owned());
                 }
                 let reason = |status: Status| status.message.into_owned();
@@ -95,21 +96,10 @@ impl StatusSource for MemberEndpoints {
         })
     }
 
-    fn raft_status(&self) -> String {
-        let progress = self.node.progress();
-        let state = if progress.leader() == self.node.member_id().0 {
-            "StateLeader"
-        } else {
-            "StateFollower"
-        };
-        format!(
-            r#"{{"id":"{}","term":{},"vote":"{}","commit":{},"lead":"{:x}","raftState":"{state}","applied":{},"progress":{{}},"leadtransferee":"0"}}"#,
-            self.node.member_id(),
-            progress.term().0,
-            self.node.member_id(),
-            progress.committed().0,
-            progress.leader(),
-            progress.applied().0,
-        )
+    fn fetch_raft_status(&self) -> BoxFuture<String> {
+        let (sender, receiver) = oneshot::channel();
+        self.node.raft().send(RaftCommand::StatusJson(sender));
+        // The member is stopping.
+        Box::pin(async move { receiver.await.unwrap_or_else(|_| "null".to_owned()) })
     }
 }

@@ -42,16 +42,10 @@ pub fn verdict_changed(node: &Node, before: Verdict, verdict: Verdict) {
         return;
     }
     node.record_event(EventKind::Unfit, cause.name());
-    let message = if node.cluster().is_local_learner() {
-        "this member is unfit; run etcdctl doctor"
-    } else if node.steps_aside() {
-        if before == Verdict::Fit {
-            node.metrics().step_asides_total.with(&[cause.name()]).inc();
-        }
-        "this member is unfit, and sends its clients to other members; run etcdctl doctor"
-    } else {
-        "this member is unfit, but keeps its clients because the feature gate StepAside is off; run etcdctl doctor"
-    };
+    if before == Verdict::Fit && node.steps_aside() && !node.cluster().is_local_learner() {
+        node.metrics().step_asides_total.with(&[cause.name()]).inc();
+    }
+    let message = "this member is unfit; run etcdctl doctor";
     log::warn(message, &[id, field("cause", cause.name()), field("reason", cause.description())]);
 }
 

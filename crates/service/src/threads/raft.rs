@@ -68,6 +68,10 @@ impl Machine for RaftMachine {
                     let _ = sender.send(self.replicator.status());
                     continue;
                 }
+                RaftCommand::StatusJson(sender) => {
+                    let _ = sender.send(self.replicator.status_json());
+                    continue;
+                }
                 RaftCommand::Successor(sender) => {
                     let _ = sender.send(self.replicator.successor());
                     continue;

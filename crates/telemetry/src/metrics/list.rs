@@ -247,7 +247,7 @@ list! {
     scrubs_total: counter = "quorate_scrubs_total", "The total number of background verifications of the database and the WAL that found no damage.";
     stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes, and read and write are the whole time of each KV request.";
     standby: gauge = "quorate_standby", "1 if this member runs with --standby.";
-    step_asides_total: counter(&["cause"]) = "quorate_step_asides_total", "The total number of times that this member became unfit and began to send its clients elsewhere.";
+    step_asides_total: counter(&["cause"]) = "quorate_step_asides_total", "The total number of times that this member became unfit, with StepAside on.";
     tcp_retransmitted_segments_total: counter = "quorate_tcp_retransmitted_segments_total", "The total number of TCP segments retransmitted in this member's network namespace.";
     tcp_sent_segments_total: counter = "quorate_tcp_sent_segments_total", "The total number of TCP segments sent in this member's network namespace, without retransmissions.";
     unclean_start: gauge = "quorate_unclean_start", "1 if this member's previous process is known to have ended without a clean stop.";

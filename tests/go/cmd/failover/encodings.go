@@ -2,14 +2,18 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -26,7 +30,7 @@ func encodings(c *cluster) {
 	reference := newCluster(c.members[len(c.members)-1].Binary)
 	defer reference.Close()
 	reference.start()
-	g, accepted := &generator{Rand: rand.New(rand.NewPCG(1, 2))}, 0
+	g, accepted, failedReads := &generator{Rand: rand.New(rand.NewPCG(1, 2))}, 0, 0
 	for range *rounds {
 		// A key outside the generated ones: without any key, etcd's hash depends on when a member compacted.
 		calls := []call{g.call("KV/Put", &pb.PutRequest{Key: []byte("z")}, &pb.PutResponse{})}
@@ -40,6 +44,8 @@ func encodings(c *cluster) {
 			check(got[n] == want[n], "%s %v\nencoded as %x\n got %s\nwant %s", call.method, call.request, call.encoded, got[n], want[n])
 			if got[n][0] == '+' {
 				accepted++
+			} else if call.method == "KV/Txn" && strings.Contains(got[n], "required revision") {
+				failedReads++
 			}
 		}
 		state := describe(reference.members[0])
@@ -51,7 +57,38 @@ func encodings(c *cluster) {
 	}
 	total := *rounds * requestsPerRound
 	check(accepted > total/2, "only %d of %d requests were accepted", accepted, total)
-	fmt.Printf("%d non-canonical requests, %d accepted: equal responses, and equal hashes after every %d\n", total, accepted, requestsPerRound)
+	check(failedReads > 0, "no transaction failed for the revision of a read")
+	deniedReads(c)
+	fmt.Printf("%d non-canonical requests, %d accepted, %d failed reads in transactions: equal responses, and equal hashes after every %d\n",
+		total, accepted, failedReads, requestsPerRound)
+}
+
+// deniedReads sends a transaction whose user may write its key, but not read it. No member may apply the write.
+func deniedReads(c *cluster) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	first := c.members[0]
+	for _, name := range []string{"root", "writer"} {
+		must(first.client.UserAdd(ctx, name, name))
+		must(first.client.RoleAdd(ctx, name))
+		must(first.client.UserGrantRole(ctx, name, name))
+	}
+	must(first.client.RoleGrantPermission(ctx, "writer", "denied", "", clientv3.PermissionType(clientv3.PermWrite)))
+	must(first.client.AuthEnable(ctx))
+	logIn := func(name string) *clientv3.Client {
+		config := clientv3.Config{Endpoints: []string{first.ClientURL}, TLS: c.ClientTLS, Username: name, Password: name, Logger: zap.NewNop()}
+		client := must(clientv3.New(config))
+		c.Cleanup(func() { client.Close() })
+		return client
+	}
+	_, err := logIn("writer").Txn(ctx).Then(clientv3.OpPut("denied", ""), clientv3.OpGet("denied")).Commit()
+	check(errors.Is(err, rpctypes.ErrPermissionDenied), "a read without permission gave %v", err)
+	must(logIn("root").AuthDisable(ctx))
+	for _, m := range c.members {
+		// A member rejects the read until it has applied the end of authentication.
+		await(m.Name+" needs no user", func() bool { _, err := m.client.Get(ctx, "z"); return err == nil })
+		check(must(m.client.Get(ctx, "denied")).Count == 0, "%s has applied the write of a denied transaction", m.Name)
+	}
 }
 
 type call struct {
@@ -172,13 +209,31 @@ func (g *generator) txn(depth int) *pb.TxnRequest {
 	return txn
 }
 
+// txnWithRevision reads at a revision that may be compacted or in the future, in either branch. It has no other reason to fail,
+// because releases check in different orders.
+func (g *generator) txnWithRevision() *pb.TxnRequest {
+	compare := &pb.Compare{Key: g.key(), Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{}}
+	branch := func() []*pb.RequestOp {
+		revision := []int64{0, 1, g.revision, g.revision + 1_000_000}[g.IntN(4)]
+		return []*pb.RequestOp{
+			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: g.key()}}},
+			{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: g.key(), Revision: revision}}},
+		}
+	}
+	return &pb.TxnRequest{Compare: []*pb.Compare{compare}, Success: branch(), Failure: branch()}
+}
+
 func (g *generator) next() call {
 	key, role := g.key(), fmt.Sprint("role", g.IntN(2))
 	switch kind := g.IntN(200); {
+	case kind < 5:
+		return g.call("KV/Put", &pb.PutRequest{Key: key, IgnoreValue: g.oneIn(2), IgnoreLease: true}, &pb.PutResponse{})
 	case kind < 60:
 		return g.call("KV/Put", g.put(), &pb.PutResponse{})
 	case kind < 90:
 		return g.call("KV/DeleteRange", g.delete(), &pb.DeleteRangeResponse{})
+	case kind < 105:
+		return g.call("KV/Txn", g.txnWithRevision(), &pb.TxnResponse{})
 	case kind < 180:
 		return g.call("KV/Txn", g.txn(0), &pb.TxnResponse{})
 	case kind < 185:

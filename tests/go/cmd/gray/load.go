@@ -14,6 +14,9 @@ import (
 
 const requestTimeout = 3 * time.Second
 
+// leaseSeconds leaves the 7 s after which a stalled member moves keep-alives, although the last renewal was a third of it ago.
+const leaseSeconds = 15
+
 type request struct {
 	start time.Time
 	took  time.Duration
@@ -147,7 +150,7 @@ func startLeases(client *clientv3.Client, count int) *atomic.Int64 {
 	lost := new(atomic.Int64)
 	leases := make([]clientv3.LeaseID, count)
 	for n := range leases {
-		leases[n] = must(client.Grant(client.Ctx(), 10)).ID
+		leases[n] = must(client.Grant(client.Ctx(), leaseSeconds)).ID
 	}
 	for _, id := range leases {
 		lessor := clientv3.NewLease(client)

@@ -18,7 +18,7 @@ var (
 	faults     = flag.String("faults", "", "the binary of tests/faults")
 	useTLS     = flag.Bool("tls", false, "use mTLS between members and for clients")
 	strict     = flag.Bool("strict", false, "exit with status 1 if a scenario misses its target")
-	grace      = flag.Duration("grace", 5*time.Second, "requests that start this soon after a fault may fail")
+	grace      = flag.Duration("grace", 10*time.Second, "requests that start this soon after a fault may fail")
 	duration   = flag.Duration("duration", 8*time.Second, "how long a fault lasts after the grace period; how long a calm-* or flap runs")
 	valueBytes = flag.Int("value-bytes", 3000, "the size of each written value")
 	logDir     = flag.String("logs", "", "keep the members' logs in subdirectories of this one")

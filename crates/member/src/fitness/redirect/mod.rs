@@ -1,23 +1,23 @@
-//! Sends the clients of an unfit member elsewhere, and keeps serving those that have no other endpoint.
+//! Sends the clients of a stalled member elsewhere, and keeps serving those that have no other endpoint.
 //!
-//! A gRPC client retries a refused call once, on another connection if it has one. So the member refuses a call, sends
-//! GOAWAY, and delays the handshake of the connection that follows. If the same call returns on that connection, the
-//! client has no alternative, and *stays*. Otherwise each further connection is held for longer, and then open only for
-//! a moment: a client that was waiting reveals itself in that window.
+//! grpc-go retries a refused call once, on another connection if it has one. So the member refuses a call, sends GOAWAY,
+//! and delays the handshake of the connection that follows. If the same call returns on that connection, the client has
+//! no alternative, and *stays*. Otherwise each further connection is held for longer, and then open only for a moment: a
+//! client that was waiting reveals itself in that window.
 //!
 //! Invariants:
 //!
-//! - A call that works without a quorum is never refused, nor is one that is too large to be retried.
+//! - No call is refused until the stall has outlasted the request timeout ([`delay`]), unless it fails here in any case.
+//! - A call that works without a quorum is never refused, nor is one that the client may not retry.
+//! - The first refusal of a client comes just before its call would time out, so a client that only looks like grpc-go
+//!   loses almost nothing. Later ones come sooner only after the client has waited for a handshake.
 //! - A call that returns is served, because the client would report a second refusal as an error.
-//! - Another unfit member would refuse the retry. Unless the others are known to be fit, a write therefore waits here for
-//!   most of its time before it is refused, and succeeds if a shared outage ends meanwhile.
-//! - A degraded member refuses only calls that the client certainly retries.
 //! - Only a connection that immediately follows a GOAWAY is held for more than [`CHECK_HOLD`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::Verdict;
+use super::{Cause, STALL_ELECTIONS, Verdict};
 
 /// The handshake's delay after a refusal: long enough for the retry to pick another connection, if there is one.
 const CHECK_HOLD: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const PARK_HOLDS: [Duration; 4] = [
     Duration::from_millis(6400),
     Duration::from_secs(15),
 ];
-/// Only these first delays are used unless the member is stalled and the client has passed a check.
+/// Only these first delays are used until the client has passed a check.
 const SHORT_PARK_HOLDS: usize = 2;
 const PARK_WINDOW: Duration = Duration::from_millis(25);
 /// How long after a GOAWAY the client's next connection is expected.
@@ -41,13 +41,27 @@ const PROMPT_RECONNECT: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A retry has the deadline of its first attempt, give or take the difference in transit time.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(50);
-/// At a stalled member, a client that stays is checked again after the first of these times, which doubles up to the
-/// second. Its other endpoints may be back, or the call that returned may have been another client's.
+/// A client that stays is checked again after the first of these times, which doubles up to the second.
+/// Its other endpoints may be back, or the call that returned may have been another client's.
 const STAY_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(10));
 /// While this many refused calls are remembered, no further call is refused. It also bounds the remembered clients.
 const MAX_REFUSALS: usize = 65_536;
 /// grpc-go keeps up to 256 KiB of a call for its retry.
 pub const MAX_RETRIED_BYTES: usize = 250 << 10;
+/// The time that a late refusal leaves for the retry, but at most a tenth of the call's time.
+const RETRY_RESERVE: Duration = Duration::from_millis(300);
+/// A client that cannot be held reconnects at once, so a GOAWAY for each of its calls would pile up connections.
+const GOAWAY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For how long a verdict must stand before clients and health checks may notice it; `None` if they never do. etcd only
+/// delays calls during a shorter stall.
+pub fn delay(verdict: Verdict, request_timeout: Duration, election: Duration) -> Option<Duration> {
+    match verdict {
+        Verdict::Stalled(Cause::Damaged) => Some(Duration::ZERO),
+        Verdict::Stalled(_) => Some(request_timeout.saturating_sub(STALL_ELECTIONS * election)),
+        Verdict::Fit | Verdict::Degraded(_) => None,
+    }
+}
 
 /// A client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,8 +74,10 @@ pub struct Connection {
 /// How often a client repeats a refused call without reporting an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retries {
+    /// Also for a client of which that is unknown.
     Never,
     Once,
+    /// A read or a stream, which can start and be refused later, or any call of Quorate's own client.
     Many,
     /// As `Many`, but it authenticates first. That needs a quorum, and a failure ends the stream for good.
     AfterLogin,
@@ -77,6 +93,14 @@ pub struct Call {
     /// The client is grpc-go, which reconnects at once and avoids a connection until its handshake completes.
     pub can_be_held: bool,
     pub retries: Retries,
+}
+
+impl Call {
+    /// The time until the client or the member would give up on it.
+    fn budget(&self, request_timeout: Duration) -> Duration {
+        let own = self.deadline.map(|deadline| deadline.saturating_sub(self.arrived));
+        own.map_or(request_timeout, |own| own.min(request_timeout))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +136,6 @@ struct Visit {
     has_alternative: bool,
     window_ends: Option<Duration>,
     stays_since: Option<Duration>,
-    /// For how long it stays at a stalled member.
     stay_timeout: Duration,
     /// The earliest deadline of the refused calls; [`Duration::MAX`] if none has one.
     refused: Option<Duration>,
@@ -122,8 +145,8 @@ struct Visit {
 }
 
 impl Visit {
-    fn stays(&self, now: Duration, is_stalled: bool) -> bool {
-        self.stays_since.is_some_and(|since| !is_stalled || now < since + self.stay_timeout)
+    fn stays(&self, now: Duration) -> bool {
+        self.stays_since.is_some_and(|since| now < since + self.stay_timeout)
     }
 
     /// Valid once the connection has had its GOAWAY.
@@ -155,6 +178,9 @@ pub struct Redirector {
     redirected: BTreeSet<u64>,
     /// The open connections whose client has done without this member for a check and a long hold.
     abandoned: BTreeSet<Connection>,
+    /// The clients that cannot be held and have had a GOAWAY in the current [`GOAWAY_INTERVAL`], and when that ends.
+    dismissed: BTreeSet<u64>,
+    dismissed_until: Duration,
 }
 
 impl Redirector {
@@ -166,7 +192,7 @@ impl Redirector {
     }
 
     pub fn set_verdict(&mut self, verdict: Verdict) {
-        if verdict == Verdict::Fit {
+        if !verdict.is_stalled() {
             *self = Redirector::new(self.request_timeout);
         }
         self.verdict = verdict;
@@ -179,12 +205,12 @@ impl Redirector {
 
     /// A connection is about to begin its HTTP/2 handshake.
     pub fn connect(&mut self, now: Duration, connection: Connection) -> Option<Hold> {
-        let (is_stalled, previous) = (self.verdict.is_stalled(), self.take_previous(now, connection.client));
+        let previous = self.take_previous(now, connection.client);
         let visit = self.visits.entry(connection).or_default();
         visit.opened_at = Some(now);
         let Some((previous, (drained_at, last))) = previous else {
             // A short-lived client then finishes with the other members, and meets no second unfit one.
-            return (is_stalled && self.redirected.contains(&connection.client)).then_some(Hold {
+            return self.redirected.contains(&connection.client).then_some(Hold {
                 delay: CHECK_HOLD,
                 window: Duration::ZERO,
             });
@@ -207,7 +233,7 @@ impl Redirector {
                 window: CHECK_WINDOW,
             }
         } else {
-            let holds = if is_stalled && visit.has_alternative {
+            let holds = if visit.has_alternative {
                 PARK_HOLDS.len()
             } else {
                 SHORT_PARK_HOLDS
@@ -240,6 +266,12 @@ impl Redirector {
 
     /// Decides on a new call. Nothing of it may have been proposed.
     pub fn call(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
+        self.recognize(now, connection, call);
+        self.reconsider(now, connection, call)
+    }
+
+    /// Notes whether a new call is the retry of a refused one.
+    pub fn recognize(&mut self, now: Duration, connection: Connection, call: Call) {
         self.forget_refusals(now);
         let is_same = |deadline: Option<Duration>| match (deadline, call.deadline) {
             (Some(first), Some(second)) => first.abs_diff(second) <= DEADLINE_TOLERANCE,
@@ -247,61 +279,89 @@ impl Redirector {
         };
         if self.equal_refusals(connection, call).any(is_same) {
             self.update(connection, |visit| {
-                if !visit.stays(now, true) {
+                if !visit.stays(now) {
                     visit.stay_timeout = (2 * visit.stay_timeout).clamp(STAY_TIMEOUTS.0, STAY_TIMEOUTS.1);
                 }
                 (visit.stays_since, visit.has_alternative, visit.parks) = (Some(now), false, 0);
             });
-        } else if !self.verdict.is_stalled() && self.equal_refusals(connection, call).next().is_some() {
-            // It may be a retry all the same: a member that waits for a CPU misreads deadlines.
-            return Decision::Serve;
         }
-        self.reconsider(now, connection, call)
     }
 
     /// Decides on a call that was told to wait, or that runs and can be repeated: a read or a stream.
     pub fn reconsider(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
+        let is_own_client = call.retries == Retries::Many && !call.can_be_held;
+        if self.verdict == Verdict::Stalled(Cause::Damaged) {
+            // A quarantined member may complete the call, and another one would refuse the retry.
+            if call.retries == Retries::Once && call.can_be_held && !self.are_others_fit {
+                return Decision::Serve;
+            }
+            return self.decide(now, connection, call, now);
+        }
+        let budget = call.budget(self.request_timeout);
+        let last_moment = call.arrived + budget - RETRY_RESERVE.min(budget / 10);
+        self.decide(now, connection, call, if is_own_client { now } else { last_moment })
+    }
+
+    /// As [`Redirector::reconsider`], for a call that would now fail here, as it does in etcd.
+    pub fn reconsider_failing(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
+        self.decide(now, connection, call, now)
+    }
+
+    /// `latest` is when to refuse the call of a client that has shown nothing yet.
+    fn decide(&mut self, now: Duration, connection: Connection, call: Call, latest: Duration) -> Decision {
         if !call.can_be_held {
             self.release(connection);
         }
         self.forget_refusals(now);
-        let is_stalled = self.verdict.is_stalled();
         let visit = self.visits.get(&connection).copied().unwrap_or_default();
-        let stays = visit.stays(now, is_stalled);
-        let is_safe = match call.retries {
-            Retries::Never => false,
-            Retries::Once => self.are_others_fit,
-            Retries::Many => true,
-            Retries::AfterLogin if !is_stalled || self.are_others_fit && self.abandoned.contains(&connection) => true,
-            Retries::AfterLogin => return Decision::Serve,
-        };
-        let is_refusable = is_stalled || self.verdict != Verdict::Fit && is_safe && call.can_be_held;
-        if !is_refusable || stays || self.refusal_order.len() >= MAX_REFUSALS {
+        if call.retries == Retries::AfterLogin && !(self.are_others_fit && self.abandoned.contains(&connection)) {
+            return Decision::Serve;
+        }
+        if !self.verdict.is_stalled() || visit.stays(now) || self.refusal_order.len() >= MAX_REFUSALS {
             self.serve(connection);
             return Decision::Serve;
         }
         if call.retries == Retries::Never {
-            if !call.can_be_held || visit.window_ends.is_some_and(|end| now < end) {
-                return Decision::Serve;
-            }
-            self.update(connection, Visit::end_stay);
-            self.drain(now, connection);
-            return Decision::ServeAndDrain;
+            return self.dismiss(now, connection, call, visit);
         }
-        let budget = call
-            .deadline
-            .map_or(Duration::MAX, |deadline| deadline.saturating_sub(call.arrived));
+        // Another stalled member would refuse the only retry.
+        let has_safe_retry = call.retries != Retries::Once || self.are_others_fit || visit.has_alternative;
         let due = match visit.window_ends {
-            _ if !is_safe && !visit.has_alternative => call.arrived + (budget / 3 * 2).min(self.request_timeout / 2),
             // A waiting client sends its calls in any order, so one that is new says nothing yet.
-            Some(end) => end.min(call.arrived + (budget / 2).min(CHECK_WINDOW)),
-            None => now,
+            Some(end) if has_safe_retry || latest <= now => {
+                end.min(call.arrived + (call.budget(self.request_timeout) / 2).min(CHECK_WINDOW))
+            }
+            // A later retry could find the client's next connection open, and return to this member.
+            _ if call.can_be_held && visit.refused.is_some() => now,
+            _ if now < latest && call.retries == Retries::Many => return Decision::Serve,
+            _ => latest,
         };
         if now < due {
             return Decision::WaitUntil(due);
         }
         self.refuse(now, connection, call);
         Decision::Refuse
+    }
+
+    /// Serves a call that cannot be refused. After a GOAWAY, a load balancer may pick another member for the next one.
+    fn dismiss(&mut self, now: Duration, connection: Connection, call: Call, visit: Visit) -> Decision {
+        if call.can_be_held {
+            if visit.window_ends.is_some_and(|end| now < end) {
+                return Decision::Serve;
+            }
+            self.update(connection, Visit::end_stay);
+            self.drain(now, connection);
+            return Decision::ServeAndDrain;
+        }
+        if now >= self.dismissed_until {
+            self.dismissed.clear();
+            self.dismissed_until = now + GOAWAY_INTERVAL;
+        }
+        if self.dismissed.insert(connection.client) {
+            Decision::ServeAndDrain
+        } else {
+            Decision::Serve
+        }
     }
 
     /// A call is served in any case, such as one that needs no quorum.

@@ -2,7 +2,7 @@ use super::*;
 use crate::fitness::Cause;
 
 const STALLED: Verdict = Verdict::Stalled(Cause::NoQuorum);
-const DEGRADED: Verdict = Verdict::Degraded(Cause::SlowDisk);
+const DAMAGED: Verdict = Verdict::Stalled(Cause::Damaged);
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -34,14 +34,14 @@ fn unfit(verdict: Verdict) -> Redirector {
 /// Has refused `call(1, 0)` on connection 1 at time 0, and holds connection 2 from time 1 to 101.
 fn checking(verdict: Verdict) -> Redirector {
     let mut redirector = unfit(verdict);
-    assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::Refuse);
+    assert_eq!(redirector.reconsider_failing(ms(0), connection(1), call(1, 0)), Decision::Refuse);
     assert_eq!(redirector.connect(ms(1), connection(2)).map(|hold| hold.delay), Some(CHECK_HOLD));
     redirector
 }
 
 #[test]
 fn a_client_whose_call_returns_stays() {
-    for verdict in [STALLED, DEGRADED] {
+    for verdict in [STALLED, DAMAGED] {
         let mut redirector = checking(verdict);
         let queued = Call {
             arrived: ms(102),
@@ -51,14 +51,13 @@ fn a_client_whose_call_returns_stays() {
         assert_eq!(redirector.call(ms(103), connection(2), call(1, 2)), Decision::Serve);
         assert_eq!(redirector.reconsider(ms(104), connection(2), queued), Decision::Serve);
         assert!(!redirector.expire(ms(201), connection(2)));
-        let later = if verdict == STALLED { Decision::Refuse } else { Decision::Serve };
-        assert_eq!(redirector.call(ms(60_000), connection(2), call(4, 60_000)), later);
+        assert_eq!(redirector.call(ms(60_000), connection(2), call(4, 60_000)), Decision::Refuse);
     }
 }
 
 #[test]
 fn a_client_that_stays_at_a_stalled_member_is_checked_ever_less_often() {
-    let (mut redirector, mut refused_at, mut id) = (unfit(STALLED), Vec::new(), 1);
+    let (mut redirector, mut refused_at, mut id) = (unfit(DAMAGED), Vec::new(), 1);
     let mut now = 0;
     while now < 30_000 {
         let next = call(now, now);
@@ -76,22 +75,17 @@ fn a_client_that_stays_at_a_stalled_member_is_checked_ever_less_often() {
 
 #[test]
 fn a_distant_client_whose_call_returns_after_the_goaway_stays() {
-    let mut redirector = checking(DEGRADED);
+    let mut redirector = checking(STALLED);
     assert!(redirector.expire(ms(201), connection(2)));
     assert_eq!(redirector.call(ms(400), connection(2), call(1, 0)), Decision::Serve);
     redirector.close(connection(2));
-    assert_eq!(redirector.connect(ms(700), connection(3)), None);
-    assert_eq!(redirector.call(ms(900), connection(3), call(2, 900)), Decision::Serve);
+    assert_eq!(redirector.connect(ms(600), connection(3)), None);
+    assert_eq!(redirector.call(ms(650), connection(3), call(2, 650)), Decision::Serve);
 }
 
 #[test]
 fn a_client_with_another_endpoint_is_held_ever_longer() {
-    assert_eq!(holds(STALLED), [400, 1600, 6400, 15_000, 15_000]);
-    assert_eq!(holds(DEGRADED), [400, 1600, 1600, 1600, 1600]);
-}
-
-fn holds(verdict: Verdict) -> Vec<u128> {
-    let mut redirector = checking(verdict);
+    let mut redirector = checking(STALLED);
     let (mut now, mut holds) = (ms(201), Vec::new());
     for id in 3..8 {
         assert!(redirector.expire(now, connection(id - 1)));
@@ -100,17 +94,18 @@ fn holds(verdict: Verdict) -> Vec<u128> {
         holds.push(hold.delay.as_millis());
         now += hold.delay + hold.window;
     }
-    holds
+    assert_eq!(holds, [400, 1600, 6400, 15_000, 15_000]);
 }
 
 #[test]
 fn a_hold_that_hits_another_kind_of_client_is_not_repeated() {
-    let mut redirector = checking(DEGRADED);
+    let mut redirector = checking(STALLED);
     let other = Call {
         can_be_held: false,
+        retries: Retries::Never,
         ..call(2, 100)
     };
-    assert_eq!(redirector.call(ms(102), connection(2), other), Decision::Serve);
+    assert_eq!(redirector.call(ms(102), connection(2), other), Decision::ServeAndDrain);
     assert!(!redirector.expire(ms(201), connection(2)));
 }
 
@@ -160,7 +155,10 @@ fn a_client_cannot_get_the_long_hold_of_another_with_the_same_address() {
     for is_parked_first in [false, true] {
         let mut redirector = parked_twice();
         let (parked_at, refused_at) = if is_parked_first { (2253, 2254) } else { (2254, 2253) };
-        assert_eq!(redirector.call(ms(refused_at), connection(20), call(2, 2250)), Decision::Refuse);
+        assert_eq!(
+            redirector.reconsider_failing(ms(refused_at), connection(20), call(2, 2250)),
+            Decision::Refuse
+        );
         assert!(redirector.expire(ms(parked_at), connection(4)));
         let mut holds = [5, 21].map(|id| redirector.connect(ms(2255), connection(id)).expect("a hold").delay);
         holds.sort();
@@ -170,7 +168,7 @@ fn a_client_cannot_get_the_long_hold_of_another_with_the_same_address() {
 
 #[test]
 fn an_equal_call_is_not_taken_for_a_retry() {
-    let mut redirector = checking(STALLED);
+    let mut redirector = checking(DAMAGED);
     assert_eq!(
         redirector.call(ms(2), connection(9), call(1, 2)),
         Decision::Refuse,
@@ -185,33 +183,40 @@ fn an_equal_call_is_not_taken_for_a_retry() {
 
 #[test]
 fn only_a_connection_that_follows_a_goaway_is_held() {
-    let mut stalled = checking(STALLED);
-    assert_eq!(stalled.connect(ms(2), connection(3)).map(|hold| hold.delay), Some(CHECK_HOLD));
-    assert!(!stalled.expire(ms(102), connection(3)), "it is only delayed");
-    let mut redirector = checking(DEGRADED);
-    assert_eq!(redirector.connect(ms(2), connection(3)), None, "one for each GOAWAY");
+    let mut redirector = checking(STALLED);
+    assert_eq!(redirector.connect(ms(2), connection(3)).map(|hold| hold.delay), Some(CHECK_HOLD));
+    assert!(!redirector.expire(ms(102), connection(3)), "it is only delayed");
     redirector.expire(ms(201), connection(2));
     assert_eq!(redirector.connect(ms(202), Connection { client: 8, id: 4 }), None, "another client");
-    assert_eq!(redirector.connect(ms(1300), connection(5)), None, "too late");
+    redirector.connect(ms(1300), connection(5));
+    assert!(!redirector.expire(ms(1400), connection(5)), "too late");
 }
 
 #[test]
-fn a_call_is_refused_at_once_only_if_its_retry_is_safe() {
+fn only_a_stall_that_outlasts_the_request_timeout_or_damage_is_noticed() {
+    let verdicts = [Verdict::Fit, Verdict::Degraded(Cause::SlowDisk), STALLED, DAMAGED];
+    let delays = verdicts.map(|verdict| delay(verdict, ms(7000), ms(1000)));
+    assert_eq!(delays, [None, None, Some(ms(5000)), Some(ms(0))]);
+}
+
+#[test]
+fn a_first_call_is_refused_at_once_only_if_that_certainly_costs_nothing() {
     use Decision::{Refuse, Serve, ServeAndDrain, WaitUntil};
-    for (can_be_held, retries, are_others_fit, degraded, stalled) in [
-        (true, Retries::Once, true, Refuse, Refuse),
-        (true, Retries::Many, false, Refuse, Refuse),
-        (true, Retries::Once, false, Serve, WaitUntil(ms(2000))),
-        (true, Retries::Never, true, Serve, ServeAndDrain),
-        (false, Retries::Once, true, Serve, Refuse),
-        (false, Retries::Never, true, Serve, Serve),
+    for (can_be_held, retries, are_others_fit, stalled, damaged) in [
+        (true, Retries::Once, true, WaitUntil(ms(2700)), Refuse),
+        (true, Retries::Once, false, WaitUntil(ms(2700)), Serve),
+        (true, Retries::Many, false, Serve, Refuse),
+        (true, Retries::Never, true, ServeAndDrain, ServeAndDrain),
+        (false, Retries::Many, false, Refuse, Refuse),
+        (false, Retries::Never, true, ServeAndDrain, ServeAndDrain),
     ] {
         let call = Call {
             can_be_held,
             retries,
             ..call(1, 0)
         };
-        for (verdict, decision) in [(DEGRADED, degraded), (STALLED, stalled), (Verdict::Fit, Serve)] {
+        let degraded = Verdict::Degraded(Cause::SlowDisk);
+        for (verdict, decision) in [(STALLED, stalled), (DAMAGED, damaged), (degraded, Serve), (Verdict::Fit, Serve)] {
             let mut redirector = unfit(verdict);
             redirector.set_others_fit(are_others_fit);
             assert_eq!(redirector.call(ms(0), connection(1), call), decision, "{call:?} at {verdict:?}");
@@ -225,13 +230,36 @@ fn a_waiting_write_is_served_if_the_outage_ends_and_refused_otherwise() {
         deadline: None,
         ..call(1, 0)
     };
-    for (verdict, decision) in [(Verdict::Fit, Decision::Serve), (STALLED, Decision::Refuse)] {
+    for (verdict, decision) in [(Verdict::Degraded(Cause::NoQuorum), Decision::Serve), (STALLED, Decision::Refuse)] {
         let mut redirector = unfit(STALLED);
-        redirector.set_others_fit(false);
-        assert_eq!(redirector.call(ms(0), connection(1), write), Decision::WaitUntil(ms(3500)));
+        assert_eq!(redirector.call(ms(0), connection(1), write), Decision::WaitUntil(ms(6700)));
         redirector.set_verdict(verdict);
-        assert_eq!(redirector.reconsider(ms(3500), connection(1), write), decision);
+        assert_eq!(redirector.reconsider(ms(6700), connection(1), write), decision);
     }
+}
+
+#[test]
+fn a_running_read_is_refused_just_before_it_would_time_out() {
+    let read = Call {
+        retries: Retries::Many,
+        ..call(1, 0)
+    };
+    let mut redirector = unfit(STALLED);
+    assert_eq!(redirector.reconsider(ms(2699), connection(1), read), Decision::Serve);
+    assert_eq!(redirector.reconsider(ms(2700), connection(1), read), Decision::Refuse);
+}
+
+#[test]
+fn a_client_that_may_not_retry_gets_one_goaway_a_second() {
+    let other = Call {
+        can_be_held: false,
+        retries: Retries::Never,
+        ..call(1, 0)
+    };
+    let mut redirector = unfit(STALLED);
+    let is_drained = |now: &u64| redirector.call(ms(*now), connection(*now), other) == Decision::ServeAndDrain;
+    assert_eq!((0..2500).step_by(100).filter(is_drained).collect::<Vec<_>>(), [0, 1000, 2000]);
+    assert_eq!(redirector.connect(ms(2001), connection(1)), None);
 }
 
 #[test]
@@ -242,14 +270,8 @@ fn a_late_reconnect_starts_over() {
 }
 
 #[test]
-fn a_degraded_member_serves_a_retry_whose_deadline_it_misreads() {
-    let mut redirector = checking(DEGRADED);
-    assert_eq!(redirector.call(ms(190), connection(2), call(1, 80)), Decision::Serve);
-}
-
-#[test]
 fn a_short_deadline_shortens_the_hold() {
-    let mut redirector = unfit(DEGRADED);
+    let mut redirector = unfit(DAMAGED);
     let hurried = Call {
         deadline: Some(ms(80)),
         ..call(1, 0)
@@ -268,16 +290,15 @@ fn no_call_is_refused_that_could_not_be_recognized_later() {
 }
 
 #[test]
-fn a_write_that_waited_on_an_old_connection_is_refused_only_once() {
+fn the_writes_that_wait_on_a_connection_are_refused_together_and_only_once() {
     let mut redirector = unfit(STALLED);
-    redirector.set_others_fit(false);
-    assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::WaitUntil(ms(2000)));
-    assert_eq!(redirector.call(ms(900), connection(1), call(2, 900)), Decision::WaitUntil(ms(2900)));
-    assert_eq!(redirector.reconsider(ms(2000), connection(1), call(1, 0)), Decision::Refuse);
-    redirector.connect(ms(2001), connection(2));
-    assert_eq!(redirector.call(ms(2102), connection(2), call(1, 0)), Decision::Serve);
-    assert_eq!(redirector.reconsider(ms(2900), connection(1), call(2, 900)), Decision::Refuse);
-    assert_eq!(redirector.call(ms(2901), connection(2), call(2, 900)), Decision::Serve);
+    assert_eq!(redirector.call(ms(0), connection(1), call(1, 0)), Decision::WaitUntil(ms(2700)));
+    assert_eq!(redirector.call(ms(900), connection(1), call(2, 900)), Decision::WaitUntil(ms(3600)));
+    assert_eq!(redirector.reconsider(ms(2700), connection(1), call(1, 0)), Decision::Refuse);
+    redirector.connect(ms(2701), connection(2));
+    assert_eq!(redirector.reconsider(ms(2720), connection(1), call(2, 900)), Decision::Refuse);
+    assert_eq!(redirector.call(ms(2777), connection(2), call(2, 900)), Decision::Serve);
+    assert_eq!(redirector.call(ms(2777), connection(2), call(1, 0)), Decision::Serve);
 }
 
 #[test]
@@ -301,7 +322,6 @@ fn a_stream_that_must_authenticate_again_ends_only_if_a_fit_member_can_take_it()
         redirector.set_others_fit(are_others_fit);
         assert_eq!(redirector.reconsider(ms(700), connection(1), stream), decision);
     }
-    assert_eq!(unfit(DEGRADED).reconsider(ms(0), connection(1), stream), Decision::Refuse);
 }
 
 #[test]
