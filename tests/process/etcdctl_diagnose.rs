@@ -1,13 +1,18 @@
 //! `etcdctl doctor` and `top --once`, and `etcdutl snapshot usage`. `tests/go/cmd/doctor` checks the findings.
 
-use std::io::Read;
+use std::io::{self, Read};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use serde_json::Value;
 
 use super::begin;
+use testkit::certificates::TestCa;
 use testkit::member::{Member, MemberSpec};
+use testkit::ports::free_port;
 use testkit::requests::http_post;
 use testkit::wait::WAIT_TIMEOUT;
 
@@ -26,6 +31,17 @@ pub fn json(member: &Member, arguments: &[&str]) -> Value {
 }
 
 pub fn check() {
+    // These mostly wait for the doctor.
+    std::thread::scope(|scope| {
+        scope.spawn(separate_servers_with_one_id_are_critical);
+        scope.spawn(separate_servers_that_advertise_one_url_are_critical);
+        scope.spawn(separate_servers_behind_a_load_balancer_are_critical);
+        scope.spawn(several_urls_of_one_server_are_no_finding);
+        scope.spawn(a_peer_port_that_accepts_a_client_is_reported);
+        scope.spawn(a_peer_port_that_needs_no_certificate_is_reported);
+        scope.spawn(a_peer_port_with_its_own_ca_sees_no_rejection);
+        scope.spawn(the_doctor_does_not_report_its_own_rejections);
+    });
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
     let file = |name: &str| dir.path().join(name).display().to_string();
@@ -144,4 +160,193 @@ fn the_doctor_reports_a_watch_from_before_a_restore(member: &Member) {
     watch.kill().unwrap();
     watch.wait().unwrap();
     assert!(was_reported);
+}
+
+/// The severity of a finding. Others are ignored, because a busy host causes some.
+fn severity<'d>(diagnosis: &'d Value, id: &str) -> Option<&'d str> {
+    let findings = diagnosis["findings"].as_array().unwrap();
+    findings.iter().find(|finding| finding["id"] == id)?["severity"].as_str()
+}
+
+/// Runs the doctor on `first` and further endpoints.
+fn examine(first: &Member, others: &[&str]) -> Value {
+    json(first, &["doctor", "--command-timeout=20s", "--endpoints", &others.join(",")])
+}
+
+/// Starts an empty single-member cluster. Its IDs derive from `peer_port`, as they do from the default peer URL.
+fn twin(dir: &Path, name: &str, peer_port: u16, flags: &[&str]) -> Member {
+    let dir = dir.join(name);
+    std::fs::create_dir(&dir).unwrap();
+    let advertised = format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}");
+    let cluster = format!("--initial-cluster=default=http://127.0.0.1:{peer_port}");
+    MemberSpec::new(&dir).with(&[&advertised, &cluster]).with(flags).start()
+}
+
+/// Starts a TCP load balancer that takes the members in turn, and returns its address.
+fn load_balancer(members: &[&Member]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let backends: Vec<String> = members.iter().map(|member| member.endpoint.clone()).collect();
+    let forward = |from: &TcpStream, to: &TcpStream| {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        std::thread::spawn(move || {
+            let _ = io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    std::thread::spawn(move || {
+        for (client, backend) in listener.incoming().flatten().zip(backends.iter().cycle()) {
+            let Ok(server) = TcpStream::connect(backend) else { continue };
+            forward(&client, &server);
+            forward(&server, &client);
+        }
+    });
+    address
+}
+
+fn separate_servers_with_one_id_are_critical() {
+    let (dir, peer_port) = (tempfile::tempdir().unwrap(), free_port());
+    let [a, b, c] = ["a", "b", "c"].map(|name| twin(dir.path(), name, peer_port, &[]));
+    let diagnosis = examine(&a, &[&b.endpoint, &c.endpoint]);
+    assert_eq!(severity(&diagnosis, "servers-share-id"), Some("critical"), "{diagnosis}");
+    let evidence = diagnosis["findings"][0]["evidence"].as_str().unwrap();
+    assert!([a, b, c].iter().all(|member| evidence.contains(&member.endpoint)), "{evidence}");
+    assert!(diagnosis["failuresTolerated"].is_null(), "{diagnosis}");
+}
+
+fn separate_servers_that_advertise_one_url_are_critical() {
+    let (dir, peer_port) = (tempfile::tempdir().unwrap(), free_port());
+    let a = twin(dir.path(), "a", peer_port, &[]);
+    // Start times have a resolution of 10 ms, and this takes longer.
+    examine(&a, &[&a.endpoint]);
+    let b = twin(
+        dir.path(),
+        "b",
+        peer_port,
+        &[&format!("--advertise-client-urls=http://{}", a.endpoint)],
+    );
+    let diagnosis = examine(&a, &[&b.endpoint]);
+    assert_eq!(severity(&diagnosis, "servers-share-id"), Some("critical"), "{diagnosis}");
+}
+
+fn separate_servers_behind_a_load_balancer_are_critical() {
+    let (dir, peer_port) = (tempfile::tempdir().unwrap(), free_port());
+    // The advertised URLs lead nowhere, so only the load balancer reaches the servers.
+    let start = |name| {
+        let advertised = format!("--advertise-client-urls=http://127.0.0.1:{}", free_port());
+        twin(dir.path(), name, peer_port, &[&advertised])
+    };
+    let [mut a, b] = ["a", "b"].map(start);
+    a.endpoint = load_balancer(&[&a, &b]);
+    let diagnosis = json(&a, &["doctor", "--command-timeout=20s"]);
+    assert_eq!(severity(&diagnosis, "servers-share-id"), Some("critical"), "{diagnosis}");
+}
+
+fn several_urls_of_one_server_are_no_finding() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let others = [member.endpoint.replace("127.0.0.1", "localhost"), load_balancer(&[&member])];
+    let diagnosis = std::thread::scope(|scope| {
+        let doctor = scope.spawn(|| examine(&member, &[&others[0], &others[1]]));
+        while !doctor.is_finished() {
+            http_post(&member.endpoint, "/v3/kv/put", r#"{"key":"a2V5"}"#);
+        }
+        doctor.join().unwrap()
+    });
+    for id in ["servers-share-id", "not-verified"] {
+        assert_eq!(severity(&diagnosis, id), None, "{diagnosis}");
+    }
+}
+
+/// A member with an `https` peer port. Its client port has no TLS, on which no finding about the peer port depends.
+struct PeerPort {
+    /// Has issued the certificates `member` and `client`.
+    ca: TestCa,
+    member: Member,
+    _dir: tempfile::TempDir,
+}
+
+impl PeerPort {
+    fn start(flags: impl Fn(&TestCa) -> Vec<String>) -> PeerPort {
+        let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+        ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+        ca.issue("client", &[], ClientAuth, 2);
+        let mut spec = MemberSpec::new(dir.path());
+        let url = format!("https://127.0.0.1:{}", spec.peer_port);
+        spec.extra = flags(&ca);
+        spec.extra.extend([
+            format!("--listen-peer-urls={url}"),
+            format!("--initial-advertise-peer-urls={url}"),
+            format!("--initial-cluster=default={url}"),
+        ]);
+        PeerPort {
+            ca,
+            member: spec.start(),
+            _dir: dir,
+        }
+    }
+
+    /// Runs the doctor with the certificate `name` of `ca`.
+    fn examine(&self, ca: &TestCa, name: &str) -> Value {
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .env(super::AS_ETCDCTL, "1")
+            .args(["doctor", "-w", "json", "--command-timeout=20s"])
+            .arg(format!("--endpoints=http://{}", self.member.endpoint))
+            .arg(format!("--cacert={}", ca.path("ca.pem")))
+            .arg(format!("--cert={}", ca.path(&format!("{name}.pem"))))
+            .arg(format!("--key={}", ca.path(&format!("{name}.key"))))
+            .output()
+            .unwrap();
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    }
+}
+
+fn peer_mtls(ca: &TestCa) -> Vec<String> {
+    let flags = ca.mtls_flags("member").into_iter().filter(|(name, _)| name.starts_with("peer-"));
+    flags.map(|(name, value)| format!("--{name}={value}")).collect()
+}
+
+fn a_peer_port_that_accepts_a_client_is_reported() {
+    const ID: &str = "peer-port-accepts-clients";
+    let port = PeerPort::start(peer_mtls);
+    let diagnosis = port.examine(&port.ca, "client");
+    assert_eq!(severity(&diagnosis, ID), Some("healthy"), "{diagnosis}");
+    assert_eq!(run(&port.member, &["user", "add", "root", "--no-password"]).0, Some(0));
+    let diagnosis = port.examine(&port.ca, "client");
+    assert_eq!(severity(&diagnosis, ID), Some("warning"), "{diagnosis}");
+    let diagnosis = port.examine(&port.ca, "member");
+    assert_eq!(severity(&diagnosis, ID), None, "{diagnosis}");
+    assert!(diagnosis["unchecked"].to_string().contains("a member's own"), "{diagnosis}");
+}
+
+fn a_peer_port_that_needs_no_certificate_is_reported() {
+    // The doctor does not trust this port's certificate.
+    let port = PeerPort::start(|_| vec!["--peer-auto-tls".to_owned()]);
+    let diagnosis = port.examine(&port.ca, "client");
+    assert_eq!(severity(&diagnosis, "peer-port-open"), Some("warning"), "{diagnosis}");
+}
+
+fn assert_peer_port_is_closed(diagnosis: &Value) {
+    assert!(!diagnosis["findings"].to_string().contains(r#""id":"peer-"#), "{diagnosis}");
+    assert!(!diagnosis["unchecked"].to_string().contains("peer port"), "{diagnosis}");
+}
+
+fn a_peer_port_with_its_own_ca_sees_no_rejection() {
+    let port = PeerPort::start(peer_mtls);
+    // Every `TestCa` has the same name, so this one is self-signed.
+    let (other, key) = (TestCa::new(), rcgen::generate_simple_self_signed([]).unwrap());
+    std::fs::write(other.path("client.pem"), key.cert.pem()).unwrap();
+    std::fs::write(other.path("client.key"), key.signing_key.serialize_pem()).unwrap();
+    assert_peer_port_is_closed(&port.examine(&other, "client"));
+    let log = port.member.log_text();
+    assert!(!log.contains("rejected connection"), "{log}");
+}
+
+fn the_doctor_does_not_report_its_own_rejections() {
+    let port = PeerPort::start(|ca| [peer_mtls(ca), vec!["--peer-cert-allowed-cn=member".to_owned()]].concat());
+    // Enough for rejections that recur.
+    for _ in 0..5 {
+        assert_peer_port_is_closed(&port.examine(&port.ca, "client"));
+    }
+    assert!(port.member.log_text().contains("rejected connection"));
 }

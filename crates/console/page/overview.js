@@ -48,7 +48,7 @@ function findings({ diagnosis, isQuick }, showsUnchecked) {
     h(
       "li",
       "",
-      pill(finding.severity, finding.severity),
+      finding.severity === "healthy" ? pill("neutral", "note") : pill(finding.severity, finding.severity),
       h("h3", "", finding.id.replaceAll("-", " ").replace(/cpu|url/, (word) => word.toUpperCase()), finding.member && ` · ${finding.member}`),
       h("p", "", finding.evidence),
       h("p", "muted", "Next: ", ...prose(finding.advice)),

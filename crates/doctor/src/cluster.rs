@@ -6,10 +6,12 @@ use api::pb::quorate::{Failure, Interval, MemberInfo, ReportResponse, StageTime}
 use compat::strconv::printable;
 
 use crate::metrics::{DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES, label};
-use crate::{Evidence, Probe, Read, Scrape, Status};
+use crate::{Evidence, PeerAccess, Probe, Read, Scrape, Status};
 
 /// etcd records two round trips every 30 s, and the first two include its startup.
 const MIN_ROUND_TRIPS: f64 = 6.0;
+/// Fewer rejected handshakes during the examination can be one mistyped command.
+pub(crate) const MIN_REJECTIONS: f64 = 2.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -45,6 +47,8 @@ pub(crate) struct Member<'e> {
     pub accepts_connections: Option<bool>,
     /// The last linearizable read, preferably one that it served. A learner serves none.
     pub read: Option<&'e Read>,
+    /// What each of its peer URLs did with the doctor's certificate.
+    pub peer_access: Vec<PeerAccess>,
 }
 
 pub(crate) struct Cluster<'e> {
@@ -128,6 +132,12 @@ impl<'e> Member<'e> {
             read: reads
                 .filter(|_| !is_stray && !is_learner)
                 .min_by_key(|read| (!read.error.is_empty(), read.revision == 0)),
+            peer_access: evidence
+                .peer_ports
+                .iter()
+                .filter(|port| port.member == id)
+                .map(|port| port.access)
+                .collect(),
         }
     }
 
@@ -282,10 +292,17 @@ impl<'e> Member<'e> {
         failures.filter(move |it| it.method.strip_suffix("-connection") == Some(listener))
     }
 
-    /// The last of them, if it was within 30 s.
+    /// Whether runs of the doctor can explain a listener's rejections. A rejected member retries faster.
+    pub fn rejects_only_doctor(&self, listener: &str) -> bool {
+        let own = self.peer_access.iter().filter(|access| **access == PeerAccess::Rejected).count();
+        let all = self.change("quorate_rejected_certificates_total listener=peer").unwrap_or(0.0);
+        listener == "peer" && own > 0 && all < own as f64 + MIN_REJECTIONS
+    }
+
+    /// The last rejected handshake, if it was within 30 s.
     pub fn rejected_handshake(&self, listener: &str) -> Option<&'e Failure> {
         self.rejected_handshakes(listener)
-            .filter(|it| it.age_ms < 30_000)
+            .filter(|it| it.age_ms < 30_000 && !self.rejects_only_doctor(listener))
             .min_by_key(|it| it.age_ms)
     }
 

@@ -1,6 +1,6 @@
 //! What was observed of a cluster. As JSON, it is the support bundle; docs/operating/diagnose.md describes the format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::pb::quorate::{MemberInfo, ReportResponse, SpaceResponse, TrafficRow};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,46 @@ pub struct Evidence {
     pub hashes: Vec<Hash>,
     /// Why another member returned none.
     pub hash_error: String,
+    /// The `https` peer URLs, if the doctor has a client certificate.
+    pub peer_ports: Vec<PeerPort>,
+}
+
+/// The result of a request to a member's peer URL, with the doctor's client certificate.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PeerPort {
+    /// The member's ID.
+    pub member: String,
+    pub url: String,
+    pub access: PeerAccess,
+    /// The port serves the same certificate that the doctor has.
+    pub serves_our_certificate: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum PeerAccess {
+    /// It responded, and asked for no certificate.
+    Open,
+    Accepted,
+    /// It rejected the certificate, so the member has counted a failed handshake.
+    Rejected,
+    /// It asked for a certificate of another CA, so the doctor presented none.
+    OtherCa,
+    /// No member of this cluster responded in time.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A server's entry in its own member list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Identity {
+    pub id: String,
+    pub name: String,
+    pub client_urls: Vec<String>,
 }
 
 /// The evidence from one endpoint.
@@ -71,6 +111,8 @@ pub struct Probe {
     pub reads: Vec<Read>,
     /// The members that responded here, each with its cluster's ID if that is known.
     pub responders: BTreeMap<String, String>,
+    /// How the servers that responded here list themselves.
+    pub identities: BTreeSet<Identity>,
     /// It lists proxies in place of members.
     pub is_proxy: bool,
     /// If it did not respond in time: whether its port accepts a TCP connection.

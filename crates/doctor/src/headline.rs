@@ -52,7 +52,7 @@ impl<'d, 'e> Headline<'d, 'e> {
     /// The cluster as a whole does not work, although each member may.
     fn has_no_margin(&self) -> bool {
         let has_no_majority = |finding: &Finding| finding.id == "members-differ" && finding.member.is_empty();
-        self.has("writes-stalled") || self.findings.iter().any(has_no_majority)
+        self.has("writes-stalled") || self.has("servers-share-id") || self.findings.iter().any(has_no_majority)
     }
 
     /// Scripts take `None` for a lost quorum, so a served read gives a margin of 0 even if the voters are unknown.
@@ -101,7 +101,9 @@ impl<'d, 'e> Headline<'d, 'e> {
         let is_split = self.has("members-differ")
             || self.has("endpoint-mixes-clusters")
             || self.has("member-in-other-cluster") && self.cluster.is_split();
-        let text = if self.has("corrupt") {
+        let text = if self.has("servers-share-id") {
+            "Separate servers respond as one member, so clients can get different data, depending on the endpoint."
+        } else if self.has("corrupt") {
             "The cluster rejects requests."
         } else if is_split {
             "Clients get different data, depending on the member that they reach."

@@ -14,6 +14,7 @@ mod headline;
 mod metrics;
 mod render;
 mod rules;
+mod servers;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ use serde::Serialize;
 
 pub use agreement::{HashPlan, plan_hashes};
 pub use details::{LinkDetails, MemberDetails, Use, member_details};
-pub use evidence::{Evidence, Hash, Probe, Read, Status, flags_of_command_line};
+pub use evidence::{Evidence, Hash, Identity, PeerAccess, PeerPort, Probe, Read, Status, flags_of_command_line};
 pub use metrics::Scrape;
 
 use cluster::{Cluster, Member, State};
@@ -38,6 +39,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     pub id: &'static str,
+    /// `Healthy` for a note, which does not change the verdict.
     pub severity: Severity,
     /// The member's name, or its ID if it has none. Empty for the whole cluster.
     pub member: String,
@@ -120,6 +122,7 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             _ => "follower",
         },
         state: match member.state {
+            _ if cluster.separate_servers(member).is_some() => "several servers",
             State::Responding => "up",
             State::Heard => "up, not examined",
             State::Partitioned => "partitioned",

@@ -90,13 +90,11 @@ impl fmt::Display for Diagnosis {
         }
         for (finding, number) in self.findings.iter().zip(1..) {
             let on = if finding.member.is_empty() { "" } else { " on " };
-            writeln!(
-                out,
-                "\n{number}. {} {}{on}{}",
-                finding.severity.heading(),
-                finding.id,
-                finding.member
-            )?;
+            let heading = match finding.severity {
+                Severity::Healthy => "NOTE",
+                severity => severity.heading(),
+            };
+            writeln!(out, "\n{number}. {heading} {}{on}{}", finding.id, finding.member)?;
             paragraph(out, "   ", &finding.evidence)?;
             paragraph(out, "   Next: ", &finding.advice)?;
         }

@@ -211,7 +211,7 @@ pub(super) fn fault<'e>(errors: impl IntoIterator<Item = &'e str>) -> Option<&'s
 }
 
 /// Whether a URL can only be reached from its own host.
-pub(super) fn is_local(url: &str) -> bool {
+pub(crate) fn is_local(url: &str) -> bool {
     ["://localhost:", "://127.", "://[::1]", "://0.0.0.0:", "://[::]"]
         .iter()
         .any(|host| url.contains(host))

@@ -12,6 +12,8 @@ use crate::render::time;
 
 /// As in the alert `EtcdStandbyLagging`.
 const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
+/// With these, a member is degraded and not stalled: its calls still complete.
+const SLOW_CAUSES: [&str; 4] = ["database-stalled", "slow-disk", "slow-cpu", "lagging"];
 
 /// The evidence and the advice for each cause of `quorate_unfit`.
 fn explain(cause: &str) -> (&'static str, String) {
@@ -46,8 +48,9 @@ pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
         let (reason, advice) = explain(cause);
         let action = match member.last("etcd_server_feature_enabled name=StepAside") {
             _ if member.is_learner => "falls behind the voters",
+            _ if SLOW_CAUSES.contains(&cause) => "keeps its clients",
             Some(0.0) => "keeps its clients, because StepAside is off",
-            _ => "sends its clients to other members",
+            _ => "sends Go clients to other members once the stall has outlasted the request timeout",
         };
         Some(warning(
             "member-unfit",

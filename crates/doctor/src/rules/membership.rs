@@ -187,6 +187,27 @@ pub(super) fn mixed_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.evidence.probes.iter().filter_map(describe).collect()
 }
 
+pub(super) fn shared_ids(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let advice = "Delete no data: each server may hold acknowledged writes that the others lack. Stop the clients, and \
+                  save each server's data with `etcdctl snapshot save --endpoints=URL FILE`. Then follow the runbook \
+                  \"Separate servers share an ID\". A restart with another --initial-cluster does not join them.";
+    let describe = |member| {
+        let parts: Vec<String> = cluster
+            .separate_servers(member)?
+            .into_iter()
+            .map(|(fact, endpoints)| format!("{} returned {fact}", Vec::from_iter(endpoints).join(", ")))
+            .collect();
+        let evidence = format!(
+            "Separate servers respond with the member ID {}: {}. They were probably started with default flags, \
+             restored without --initial-cluster, or copied from one data directory.",
+            member.id,
+            parts.join("; ")
+        );
+        Some(finding("servers-share-id", Severity::Critical, Some(member), &evidence, advice))
+    };
+    cluster.members.iter().filter_map(describe).collect()
+}
+
 pub(super) fn waiting_learners(cluster: &Cluster<'_>) -> Vec<Finding> {
     let lagging = super::network::lagging(cluster);
     let describe = |member: &Member<'_>| {

@@ -12,6 +12,7 @@ mod load;
 mod membership;
 mod network;
 mod order;
+mod peer_ports;
 mod proof;
 mod quotas;
 mod resources;
@@ -25,6 +26,7 @@ use compat::strconv::printable;
 use crate::cluster::{Cluster, Member, State};
 use crate::{Finding, Severity};
 
+pub(crate) use connections::is_local;
 pub(crate) use fitness::zone_summary;
 pub(crate) use proof::missing_proof;
 
@@ -36,6 +38,7 @@ type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
 /// A rule's findings can be effects of those before it; `order` has the exceptions.
 /// Past events and lasting risks come last.
 const RULES: &[Rule] = &[
+    membership::shared_ids,
     membership::quorum,
     settings::expired_certificates,
     absence::absent,
@@ -99,6 +102,8 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
     order::causes_first(cluster, &mut findings);
     findings.splice(..0, load::cause(cluster, &findings));
     findings.iter_mut().take(1).for_each(symptoms::omit_reference_to_causes);
+    // These explain no symptom, so the steps above must not take one for a cause.
+    findings.extend(peer_ports::exposed(cluster));
     findings
 }
 
@@ -130,7 +135,10 @@ pub(crate) fn names<'m, 'e: 'm>(members: impl IntoIterator<Item = &'m Member<'e>
 pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
     let mut groups: Vec<(String, Vec<&Member<'_>>)> = Vec::new();
     for member in &cluster.members {
-        for gap in gaps(member) {
+        let others = cluster.separate_servers(member).map(|_| {
+            "each of its servers alone, because the other rules assume one. Run the doctor on each endpoint.".to_owned()
+        });
+        for gap in gaps(member).into_iter().chain(others).chain(peer_ports::gap(cluster, member)) {
             match groups.iter_mut().find(|(known, _)| *known == gap) {
                 Some((_, members)) => members.push(member),
                 None => groups.push((gap, vec![member])),

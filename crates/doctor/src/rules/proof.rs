@@ -3,6 +3,7 @@
 use super::connections::{Port, fault, is_local};
 use super::{finding, names};
 use crate::cluster::{Cluster, Member, State};
+use crate::servers::has_uncompared_endpoints;
 use crate::{Finding, Probe, Severity};
 
 /// A part of a member's health that the evidence does not show.
@@ -12,6 +13,8 @@ pub(crate) enum Gap {
     Reads,
     Hash,
     Requests,
+    /// That its endpoints lead to one server.
+    OneServer,
 }
 
 pub(crate) fn missing_proof(cluster: &Cluster<'_>, member: &Member<'_>) -> Vec<Gap> {
@@ -26,6 +29,10 @@ pub(crate) fn missing_proof(cluster: &Cluster<'_>, member: &Member<'_>) -> Vec<G
                 (Gap::Reads, !member.is_learner && member.read.is_none()),
                 (Gap::Hash, member.serves_reads() && !cluster.is_compared(member)),
                 (Gap::Requests, !member.probes.iter().any(is_scraped)),
+                (
+                    Gap::OneServer,
+                    has_uncompared_endpoints(member) && cluster.separate_servers(member).is_none(),
+                ),
             ];
             gaps.into_iter().filter_map(|(gap, is_missing)| is_missing.then_some(gap)).collect()
         }
@@ -123,6 +130,12 @@ pub(super) fn unverified(cluster: &Cluster<'_>) -> Vec<Finding> {
             "No metrics show whether clients' requests succeed at",
             "",
             "Add each member's --listen-metrics-urls or --listen-client-http-urls to --endpoints.",
+        ),
+        (
+            Gap::OneServer,
+            "Several endpoints respond as",
+            ", and no metrics show that they lead to one server",
+            "Run the doctor again. If this remains, check that those endpoints are one server, and pass only one.",
         ),
     ];
     let describe = |(gap, before, after, advice): (Gap, &str, &str, &str)| {

@@ -6,7 +6,7 @@ use api::pb::quorate::Failure;
 
 use super::connections::{Port, fault, is_local};
 use super::{finding, names, warning};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, MIN_REJECTIONS, Member};
 use crate::evidence::SHARED_FLAGS;
 use crate::metrics::QUOTA_BYTES;
 use crate::render::time;
@@ -16,7 +16,6 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// cert-manager renews a 90-day certificate with 30 days left.
 const WARNING_SECONDS: f64 = 21.0 * DAY_SECONDS;
 const CRITICAL_SECONDS: f64 = 3.0 * DAY_SECONDS;
-const MIN_REJECTIONS: f64 = 2.0;
 /// Longer than an operator takes to correct a command's flags.
 const LASTING_REJECTION_SECONDS: f64 = 180.0;
 
@@ -97,6 +96,9 @@ pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
             let error = other.dial_error(member).filter(|error| error.contains("certificate"))?;
             Some(format!(" {} reports: {error}.", other.name))
         });
+        if dialled.is_none() && member.rejects_only_doctor(listener) {
+            return None;
+        }
         let rejected = member.rejected_handshake(listener);
         let last = rejected.map(|it| format!(" The last{}: {}.", super::clients::origin("", &it.address), it.error));
         let found = fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref()));

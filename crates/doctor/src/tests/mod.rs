@@ -1,8 +1,10 @@
 //! Rules on constructed evidence. `tests/go/cmd/doctor` injects the faults into real clusters.
 
 mod causes;
+mod peer_ports;
 mod proof;
 mod resources;
+mod servers;
 
 use api::pb::quorate::*;
 
@@ -407,6 +409,9 @@ fn a_member_that_judges_itself_unfit_is_a_finding() {
     set(&mut evidence, 3, "quorate_unfit{cause=\"entries-lost\"}", [0.0, 1.0]);
     assert_eq!(found(&evidence), ["member-unfit m3"]);
     assert!(diagnose(&evidence).findings[0].advice.contains("large packets"));
+    assert!(diagnose(&evidence).findings[0].evidence.contains("Go clients"));
+    set(&mut evidence, 2, "quorate_unfit{cause=\"slow-disk\"}", [1.0; 2]);
+    assert!(diagnose(&evidence).findings[0].evidence.ends_with("keeps its clients."));
 }
 
 #[test]

@@ -15,7 +15,8 @@ use doctor::{Evidence, Probe, Scrape, Status};
 use futures_util::future::join_all;
 
 use super::members::{Candidate, Connection, Members, NO_RESPONSE, or_by_http};
-use super::verify;
+use super::responders::{self, Responders};
+use super::{peer_ports, verify};
 
 /// The time between the two scrapes, whose difference shows the current activity.
 pub const WINDOW: Duration = Duration::from_secs(2);
@@ -64,13 +65,15 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
                 };
                 let responders = async {
                     match candidate.advertised_by {
-                        None => members.responders(connection).await,
-                        Some(_) => BTreeMap::new(),
+                        None => responders::sample(members, connection).await,
+                        Some(_) => Responders::default(),
                     }
                 };
-                let (probe, responders) = tokio::join!(examination.run(window), responders);
+                let (probe, responders, identity) =
+                    tokio::join!(examination.run(window), responders, responders::identity(&connection.client));
                 Probe {
-                    responders,
+                    responders: responders.clusters,
+                    identities: responders.identities.into_iter().chain(identity).collect(),
                     is_proxy: connection.is_proxy.get(),
                     ..probe
                 }
@@ -87,7 +90,12 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
         }
     };
     let endpoints = members.endpoints();
-    let (probes, reads) = tokio::join!(join_all(endpoints.iter().map(probe)), verify::read_twice(&endpoints));
+    let (probes, reads, peer_ports) = tokio::join!(
+        join_all(endpoints.iter().map(probe)),
+        verify::read_twice(&endpoints),
+        // The probes take that long anyway, so an unreachable peer port delays nothing.
+        peer_ports::try_all(members, &list, window)
+    );
     let complete = async |((mut probe, reads), endpoint): ((Probe, _), &Candidate)| {
         probe.reads = reads;
         if let Ok(connection) = &endpoint.connection {
@@ -101,6 +109,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
         cluster_id: list.cluster_id,
         members: list.members,
         probes: join_all(probes.into_iter().zip(reads).zip(&endpoints).map(complete)).await,
+        peer_ports,
         ..Evidence::default()
     };
     verify::add_hashes(members, &endpoints, &mut evidence).await;

@@ -2,10 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
@@ -26,10 +26,6 @@ use crate::settings::{Login, Settings};
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long other endpoints may take after the first member list, to outvote an endpoint of another cluster.
 const GRACE: Duration = Duration::from_millis(150);
-/// Enough to find a second member behind a load balancer that has up to seven.
-const SAMPLED_CONNECTIONS: usize = 7;
-/// The console must not open those connections at every refresh.
-const RESPONDERS_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_BODY_BYTES: usize = 32 << 20;
 /// How long a gRPC call runs before HTTP is tried too.
 const HTTP_DELAY: Duration = Duration::from_millis(500);
@@ -44,6 +40,7 @@ pub struct Members {
     /// The last member list. Its client URLs still reach the cluster if the given endpoints fail.
     known: RefCell<Vec<MemberInfo>>,
     pub hashes: super::verify::HashCache,
+    pub peer_ports: super::peer_ports::PeerPortCache,
 }
 
 #[derive(Default)]
@@ -67,8 +64,7 @@ pub struct Connection {
     pub is_kubernetes: Cell<Option<bool>>,
     pub has_prefix_quotas: Cell<Option<bool>>,
     pub is_proxy: Cell<bool>,
-    /// The last result of [`Members::responders`], and its time.
-    responders: RefCell<Option<(Instant, BTreeMap<String, String>)>>,
+    pub responders: super::responders::ResponderCache,
     endpoint: client::Endpoint,
     dialler: Dialler,
     http: http1::Pool<String>,
@@ -188,6 +184,7 @@ impl Members {
             login: RefCell::default(),
             known: RefCell::default(),
             hashes: RefCell::default(),
+            peer_ports: RefCell::default(),
         })
     }
 
@@ -203,6 +200,11 @@ impl Members {
 
     pub fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// `None` if no endpoint uses TLS and no TLS flag is set.
+    pub fn tls_config(&self) -> Option<&client::tls::ClientConfig> {
+        self.settings.security.config.get()
     }
 
     /// As [`explain`], but reports the login error if that is why the call had no user.
@@ -241,31 +243,9 @@ impl Members {
         Ok(client)
     }
 
-    /// The members that new connections to an endpoint lead to, with the IDs of their clusters.
-    pub async fn responders(&self, connection: &Connection) -> BTreeMap<String, String> {
-        let ask = async |_| {
-            let header = self
-                .new_client(&connection.endpoint)
-                .ok()?
-                .status(&StatusRequest {})
-                .await
-                .ok()?
-                .header?;
-            Some((MemberId(header.member_id).to_string(), ClusterId(header.cluster_id).to_string()))
-        };
-        let known = connection.responders.take().filter(|(at, _)| at.elapsed() < RESPONDERS_LIFETIME);
-        let (at, responders) = match known {
-            Some(known) => known,
-            None => (
-                Instant::now(),
-                join_all((0..SAMPLED_CONNECTIONS).map(ask)).await.into_iter().flatten().collect(),
-            ),
-        };
-        connection.responders.replace(Some((at, responders.clone())));
-        // One responder may have been replaced meanwhile, which would look like a load balancer.
-        Some(responders)
-            .filter(|responders: &BTreeMap<_, _>| responders.len() > 1)
-            .unwrap_or_default()
+    /// Another client of an endpoint, with a connection of its own.
+    pub fn reconnect(&self, connection: &Connection) -> Result<Client, String> {
+        self.new_client(&connection.endpoint)
     }
 
     fn connect(&self, url: &str) -> Result<Rc<Connection>, String> {

@@ -2,6 +2,8 @@
 
 mod examine;
 mod members;
+mod peer_ports;
+mod responders;
 mod screen;
 mod top;
 mod usage;
