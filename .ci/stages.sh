@@ -307,9 +307,9 @@ stage_gray() {
 stage differential default alone "short faults harm no client more than on etcd" "binaries tools go-tools etcd37" "root mount netns tun" \
   "go python3 node npm javac mvn nginx haproxy ip"
 stage_differential() {
-  # etcd fails nothing in these faults, so the verdict does not depend on the spread of the runs.
+  # etcd fails nothing in these faults. In even the shortest partition, it sometimes fails a read.
   tests/differential/run "$cache/differential" -faults "$tool/faults" -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 \
-    pause-3s partition-2s
+    pause-2s pause-3s
 }
 
 stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries go-tools etcd37" "root ptrace cgroup" \

@@ -16,6 +16,8 @@ const (
 	// Quorate judges a disk as slow after 20 s.
 	slowDuration = 35 * time.Second
 	slowSync     = 60 * time.Millisecond
+
+	walSyncs = "etcd_disk_wal_fsync_duration_seconds"
 )
 
 type fault struct {
@@ -64,12 +66,16 @@ func (f fault) watchEffect(c *harness.Cluster, target *harness.Member) (prove fu
 			return fmt.Sprint(timeouts, " TCP retransmission timeouts")
 		}
 	}
-	const syncSeconds = "etcd_disk_wal_fsync_duration_seconds_sum"
-	before := metric(target, syncSeconds)
+	secondsBefore, syncsBefore := metric(target, walSyncs+"_sum"), metric(target, walSyncs+"_count")
 	return func() string {
-		waited := metric(target, syncSeconds) - before
-		check(waited > f.duration.Seconds()/4, "the fault had no effect: WAL syncs took only %.2f s", waited)
-		return fmt.Sprintf("%.1f s in WAL syncs", waited)
+		waited, syncs := metric(target, walSyncs+"_sum")-secondsBefore, metric(target, walSyncs+"_count")-syncsBefore
+		expected := f.duration.Seconds()
+		if f.syncDelay > 0 {
+			expected = syncs * f.syncDelay.Seconds()
+		}
+		// A pause begins only with the next sync, and the syncs after the fault are fast.
+		check(waited > expected/2, "the fault had no effect: %.0f WAL syncs took only %.2f s", syncs, waited)
+		return fmt.Sprintf("%.1f s in %.0f WAL syncs", waited, syncs)
 	}
 }
 

@@ -54,8 +54,8 @@ func startLibrary(name, logDir string) *library {
 		command = exec.Command("node", dir+"/node/client.js")
 	}
 	l := &library{name: name, log: filepath.Join(logDir, fmt.Sprintf("%s.%d.log", name, *workerID))}
-	// gRPC would obey the caller's proxy settings. With one thread, Go's scheduler wastes no CPU time on spinning.
-	command.Env = []string{"PATH=" + os.Getenv("PATH"), "GOMAXPROCS=1"}
+	// gRPC would obey the caller's proxy settings.
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), singleThreadedGo}
 	command.Stderr = must(os.Create(l.log))
 	l.input = must(command.StdinPipe())
 	reports := bufio.NewScanner(must(command.StdoutPipe()))

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"quorate/tests/harness"
 )
@@ -169,6 +170,9 @@ func planTrials(faults []fault) (trials []trial) {
 	return trials
 }
 
+// A worker's clients take seconds of CPU time to start.
+const workerStagger = 3 * time.Second
+
 // runTrials uses worker processes, because each network needs namespaces of its own.
 func runTrials(trials []trial) {
 	queue := make(chan trial, len(trials))
@@ -181,7 +185,7 @@ func runTrials(trials []trial) {
 	finished := 0
 	for id := 1; id <= min(*parallel, len(trials)); id++ {
 		worker := exec.Command(must(os.Executable()), slices.Concat([]string{fmt.Sprint("-worker=", id)}, os.Args[1:])...)
-		worker.Stderr = os.Stderr
+		worker.Stderr, worker.Env = os.Stderr, append(os.Environ(), singleThreadedGo)
 		input, results := must(worker.StdinPipe()), json.NewDecoder(must(worker.StdoutPipe()))
 		noError(worker.Start())
 		workers.Go(func() {
@@ -198,6 +202,7 @@ func runTrials(trials []trial) {
 			input.Close()
 			noError(worker.Wait())
 		})
+		time.Sleep(workerStagger)
 	}
 	workers.Wait()
 }

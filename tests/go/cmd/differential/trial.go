@@ -26,9 +26,11 @@ const (
 	clientTimeout = 40 * time.Second
 	// A stream that does not deliver the last event in this time counts as ended.
 	deliveryTimeout = 10 * time.Second
-	// A machine that delays a timer for longer adds a fault of its own.
-	maxTimerDelay = 500 * time.Millisecond
-	maxAttempts   = 3
+	// The data is in memory, so only a wait for a CPU makes the syncs of a member without a fault take this long on average.
+	maxHealthySync = 15 * time.Millisecond
+	// With one thread, Go's scheduler wastes no CPU time on spinning.
+	singleThreadedGo = "GOMAXPROCS=1"
+	maxAttempts      = 3
 )
 
 // A result is the outcome of one trial.
@@ -74,7 +76,7 @@ func (w *worker) run(t trial) result {
 	for attempt := 1; ; attempt++ {
 		e := &experiment{worker: w, fault: choose(allFaults(), []string{t.Fault})[0]}
 		r := e.run(t)
-		if !e.faultStart.IsZero() && e.timerDelay <= maxTimerDelay || attempt == maxAttempts {
+		if !e.faultStart.IsZero() && !e.overloaded || attempt == maxAttempts {
 			return r
 		}
 		fmt.Fprintf(os.Stderr, "%v starts again: %s\n", t, r.Problem)
@@ -90,7 +92,7 @@ type experiment struct {
 	source     *source
 	sessions   []*session
 	faultStart time.Time
-	timerDelay time.Duration
+	overloaded bool
 }
 
 func (e *experiment) run(t trial) (r result) {
@@ -113,9 +115,7 @@ func (e *experiment) run(t trial) (r result) {
 	e.startCluster(port)
 	e.openSessions(port)
 	e.compact()
-	effect := e.runFault()
-	check(e.timerDelay <= maxTimerDelay, "the machine is overloaded: a timer was %v late", e.timerDelay)
-	r.Evidence = fmt.Sprintf("%s; timers at most %v late", effect, e.timerDelay)
+	r.Evidence = e.runFault()
 	r.Cells = e.count()
 	return r
 }
@@ -125,17 +125,23 @@ func (e *experiment) startCluster(port int) {
 	for _, m := range e.cluster.Members {
 		m.ClientURL = strings.Replace(m.ClientURL, ":2379", fmt.Sprint(":", port), 1)
 		m.Flags = []string{fmt.Sprint("--listen-client-urls=http://0.0.0.0:", port)}
+		m.Env = []string{singleThreadedGo}
+		m.Start()
 	}
-	e.cluster.Start()
+	// No member is ready sooner, and polling costs CPU time.
+	time.Sleep(time.Second)
+	e.cluster.AwaitReady()
 	await("a member leads", func() bool {
 		e.leader = slices.IndexFunc(e.cluster.Members, isLeader)
 		return e.leader >= 0
 	})
-	// This member is neither the leader nor the target of a fault.
-	e.source = &source{Client: connect(e.cluster.Members[(e.leader+2)%memberCount].ClientURL)}
+	e.source = &source{Client: connect(e.bystander().ClientURL)}
 	e.cluster.Cleanup(func() { e.source.Close() })
 	e.source.write()
 }
+
+// bystander returns the member that is neither the first leader nor the target of a fault.
+func (e *experiment) bystander() *harness.Member { return e.cluster.Members[(e.leader+2)%memberCount] }
 
 func isLeader(m *harness.Member) bool { return metric(m, "etcd_server_is_leader") == 1 }
 
@@ -173,16 +179,15 @@ func (e *experiment) runFault() string {
 	defer load.Wait()
 	defer stop()
 	load.Go(func() { e.source.tick(ctx) })
-	load.Go(func() { e.timerDelay = longestTimerDelay(ctx) })
-	for _, s := range e.sessions {
-		// Each client has a fixed phase, so that every run starts its calls at the same times relative to the fault.
-		phase := callInterval * time.Duration(s.subnet) / time.Duration(len(allClients)+1)
-		load.Go(func() {
-			for next := began.Add(phase); sleepUntil(ctx, next); next = next.Add(callInterval) {
+	// The calls have the same times relative to the fault in every run. They start together, because members batch them, which saves CPU
+	// time.
+	load.Go(func() {
+		for next := began.Add(callInterval / 2); sleepUntil(ctx, next); next = next.Add(callInterval) {
+			for _, s := range e.sessions {
 				s.startCall()
 			}
-		})
-	}
+		}
+	})
 	time.Sleep(time.Second)
 	e.require("write and read before the fault", func(s *session) bool {
 		check(s.cell.Counts == [harmKinds]int{}, "%s was harmed before the fault: %q", s.name, s.cell.Examples)
@@ -199,8 +204,20 @@ func (e *experiment) runFault() string {
 	heal()
 	healed := time.Now()
 	time.Sleep(aftermath)
+	healthySync := e.checkMachine()
 	e.require("write and read after the fault", func(s *session) bool { return s.workedSince(healed) })
-	return prove()
+	return fmt.Sprintf("%s; a healthy sync took %v", prove(), healthySync)
+}
+
+// checkMachine panics if the members lacked CPU time, which is a fault of its own. It returns the mean time of a healthy sync.
+func (e *experiment) checkMachine() time.Duration {
+	// An overloaded member may not even serve its metrics.
+	e.overloaded = true
+	seconds := metric(e.bystander(), walSyncs+"_sum") / metric(e.bystander(), walSyncs+"_count")
+	mean := time.Duration(seconds * float64(time.Second)).Round(100 * time.Microsecond)
+	e.overloaded = mean > maxHealthySync
+	check(!e.overloaded, "the machine is overloaded: a healthy sync took %v; lower -parallel", mean)
+	return mean
 }
 
 func (e *experiment) count() map[string]cell {
@@ -251,13 +268,6 @@ func (e *experiment) waitForAll(timeout time.Duration, condition func(*session) 
 func (e *experiment) require(action string, condition func(*session) bool) {
 	late := e.waitForAll(clientTimeout, condition)
 	check(len(late) == 0, "%v did not %s within %v", names(late), action, clientTimeout)
-}
-
-func longestTimerDelay(ctx context.Context) (longest time.Duration) {
-	for due := time.Now(); sleepUntil(ctx, due); due = time.Now().Add(100 * time.Millisecond) {
-		longest = max(longest, time.Since(due))
-	}
-	return longest.Round(time.Millisecond)
 }
 
 // sleepUntil reports whether the context is still active.
