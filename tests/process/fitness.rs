@@ -103,6 +103,36 @@ async fn in_a_lasting_stall_a_member_refuses_only_what_needs_a_quorum_and_is_ret
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_member_whose_disk_is_very_slow_but_works_stays_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    let leader = cluster.leader().await;
+    let slow = (leader + 1) % 3;
+    cluster.put(slow, "key", "value").await;
+    cluster.kill(slow);
+    cluster.specs[slow].fsync_delay = Duration::from_millis(1200);
+    cluster.restart(slow);
+    cluster.put(slow, "key", "value").await;
+    let writing = async {
+        loop {
+            cluster.put(leader, "key", "value").await;
+        }
+    };
+    // Each write takes over a second, so these outlast the request timeout.
+    let checking = async {
+        for _ in 0..8 {
+            cluster.put(slow, "other", "value").await;
+            assert!(get(&cluster, slow, "/readyz/fitness").contains("200 OK"), "{}", cluster.log(slow));
+        }
+    };
+    tokio::select! {
+        () = writing => {}
+        () = checking => assert!(cluster.log(slow).contains(UNFIT)),
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn an_isolated_member_keeps_its_clients_without_the_feature_gate() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);

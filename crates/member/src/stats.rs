@@ -33,6 +33,7 @@ pub struct Progress {
     queued_write_bytes: AtomicU64,
     write_window_bytes: AtomicU64,
     fitness: Mutex<(Verdict, Outlook)>,
+    longest_wait: Mutex<Duration>,
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
     is_wal_disk_short: AtomicBool,
@@ -145,6 +146,15 @@ impl Progress {
 
     pub fn outlook(&self) -> Outlook {
         self.fitness.lock().1
+    }
+
+    /// For how long the oldest sync, write or read index of this member has waited.
+    pub fn longest_wait(&self) -> Duration {
+        *self.longest_wait.lock()
+    }
+
+    pub(crate) fn set_longest_wait(&self, wait: Duration) {
+        *self.longest_wait.lock() = wait;
     }
 
     pub(crate) fn set_fitness(&self, verdict: Verdict, outlook: Outlook) {

@@ -55,14 +55,11 @@ impl Startup {
             let index = schema::read_applied(base)?.map_or(0, |(index, _)| index.0);
             let newest = open::newest_revision(base).ok().flatten().map(Position::of);
             used.take_if(|_| index != sums.consistent_index || newest != sums.table.last());
-            // Small or defragmented databases can share a fingerprint. One damaged place explains neither two
-            // differences, nor one in a database that a tool has created since.
-            let do_small_buckets_differ = || sum_small_buckets(base).map(|sum| sum != sums.small);
-            if index != sums.consistent_index && (journal.was_ahead || newest != sums.table.last())
-                || is_replaced && do_small_buckets_differ()?
-            {
+            // Small or defragmented databases can share a fingerprint. Damage does not explain another index together
+            // with a second difference, or in a database that a tool has created since.
+            if index != sums.consistent_index && (journal.was_ahead || newest != sums.table.last() || is_replaced) {
                 stored = Err(Unusable::Stale);
-            } else if do_small_buckets_differ()? {
+            } else if sum_small_buckets(base)? != sums.small {
                 return Err(BackendError::Damaged(SMALL_BUCKETS_DIFFER.to_owned()));
             } else if let Some(bucket) = open::missing_buckets(base)?.first().map(|bucket| Bucket::title(*bucket)) {
                 return Err(BackendError::MissingBucket(bucket));

@@ -149,7 +149,7 @@ impl<S: Service, H: HttpHandler> Server<S, H> {
         }
         let is_gzip = head.encoding.is_some();
         let deadline = head.timeout.and_then(|timeout| self.wire.now.checked_add(timeout));
-        self.has_skipped_handshake |= !self.wire.autotune.is_acknowledged();
+        self.has_skipped_handshake |= !self.wire.is_handshake_complete;
         let mut metadata = head.metadata;
         metadata.has_skipped_handshake = self.has_skipped_handshake;
         let cx = Context {

@@ -16,7 +16,7 @@ const GROWTH: u32 = 4;
 /// Fewer bytes per round trip are too small a sample to measure the link.
 const MIN_SAMPLE_BYTES: usize = 256 << 10;
 
-pub(crate) struct Autotune {
+pub(super) struct Autotune {
     /// `None` while our SETTINGS are not acknowledged.
     round_trip: Option<Duration>,
     /// When they were sent, or when the current sample began.
@@ -37,10 +37,6 @@ impl Autotune {
     pub fn acknowledged(&mut self, now: Instant) {
         self.round_trip.get_or_insert(now - self.since);
         self.since = now;
-    }
-
-    pub fn is_acknowledged(&self) -> bool {
-        self.round_trip.is_some()
     }
 
     /// Counts received DATA. Returns whether half the window arrived within one round trip.

@@ -170,7 +170,9 @@ pub(crate) struct Wire<T> {
     settings_seen: bool,
     next_local_stream: u32,
     overhead_limiter: OverheadLimiter,
-    pub autotune: autotune::Autotune,
+    autotune: autotune::Autotune,
+    /// The peer has acknowledged our first SETTINGS.
+    pub is_handshake_complete: bool,
 }
 
 impl<T> Wire<T> {
@@ -227,6 +229,7 @@ impl<T> Wire<T> {
             settings_seen: false,
             next_local_stream: 1,
             autotune: autotune::Autotune::new(),
+            is_handshake_complete: false,
             overhead_limiter: OverheadLimiter {
                 tokens: OVERHEAD_BURST,
                 refilled_at: Instant::now(),

@@ -239,6 +239,7 @@ impl<T> Wire<T> {
         }
         if header.has(flag::ACK) {
             self.autotune.acknowledged(self.now);
+            self.is_handshake_complete = true;
             return match payload.len() {
                 0 => Ok(Event::Nothing),
                 _ => fatal(ErrorCode::FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload"),

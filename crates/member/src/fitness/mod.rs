@@ -132,6 +132,8 @@ pub(crate) struct Actions {
     /// The new verdict, if it has changed.
     pub verdict: Option<Verdict>,
     pub transfer: Option<Transfer>,
+    /// The longest of this member's current waits.
+    pub wait: Duration,
 }
 
 /// The longest of this member's current waits.
@@ -316,6 +318,7 @@ impl Fitness {
             report: is_round.then(|| self.report(seen, wait, is_worried)),
             verdict: (self.verdict != before).then_some(self.verdict),
             transfer,
+            wait: wait.time,
         }
     }
 

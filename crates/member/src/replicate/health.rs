@@ -84,6 +84,7 @@ impl Replicator {
         let Some(Health { fitness, .. }) = &mut self.health else { return };
         let actions = fitness.tick(&seen);
         self.progress.set_fitness(fitness.verdict(), fitness.outlook(&seen));
+        self.progress.set_longest_wait(actions.wait);
         effects.extend(actions.verdict.map(Effect::Verdict));
         effects.extend(actions.report.map(|report| Effect::Report(Box::new(report))));
         effects.extend(actions.check_paths.then_some(Effect::CheckPaths));

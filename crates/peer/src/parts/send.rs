@@ -121,30 +121,32 @@ impl<'s> PartsSender<'s> {
         Ok(sent)
     }
 
-    /// Completes when the peer cannot show that data has arrived lately, and no sooner than a POST would time out.
+    /// Completes when two polls in a row fail, or show that no further data has arrived.
     async fn stalled(&self) {
-        let interval = self.shared.config.timing.post_answer / 2;
+        let timing = &self.shared.config.timing;
+        let interval = timing.post_answer / 3;
         tokio::time::sleep(interval).await;
-        let mut before = None;
-        loop {
-            let asked = tokio::time::timeout(interval, self.received_bytes());
-            let (received, ()) = tokio::join!(asked, tokio::time::sleep(interval));
-            let received = received.ok().flatten();
-            if received <= std::mem::replace(&mut before, received) {
-                return;
-            }
+        let (mut received, mut misses) = (None, 0);
+        while misses < 2 {
+            let asked = tokio::time::timeout(interval, self.ask_for_progress());
+            let (response, ()) = tokio::join!(asked, tokio::time::sleep(interval));
+            let total = match response.ok().flatten() {
+                Some((StatusCode::OK, body)) => {
+                    std::str::from_utf8(&body).ok().and_then(|text| text.parse::<u64>().ok())
+                }
+                // An earlier release does not tell, so the part gets as long as the whole file would.
+                Some((StatusCode::CONFLICT, _)) => return tokio::time::sleep(timing.snapshot_answer).await,
+                _ => None,
+            };
+            misses = if total > received { 0 } else { misses + 1 };
+            received = received.max(total);
         }
     }
 
-    async fn received_bytes(&self) -> Option<u64> {
-        let (mut client, url) = (client(self.shared), self.urls.pick());
+    async fn ask_for_progress(&self) -> Option<(StatusCode, Bytes)> {
+        let url = self.urls.pick();
         let request = post_request(self.shared, &url, PROGRESS_PATH, CONTENT_TYPE, Body::full(Bytes::new())).ok()?;
-        let (_, body) = client
-            .send(&url, request)
-            .await
-            .ok()
-            .filter(|(status, _)| *status == StatusCode::OK)?;
-        std::str::from_utf8(&body).ok()?.parse().ok()
+        client(self.shared).send(&url, request).await.ok()
     }
 
     /// Repeats the request until the peer itself responds.

@@ -29,7 +29,7 @@ const SMALL_REQUEST_BYTES: usize = 512;
 #[derive(Clone, Copy, PartialEq)]
 struct Stall {
     cause: Cause,
-    /// From this time on, the member sends clients elsewhere.
+    /// Before this time, the member sends no client elsewhere.
     lasting_from: Duration,
 }
 
@@ -157,7 +157,9 @@ impl Node {
     /// The cause of a stall that has outlasted the request timeout, or of a quarantine.
     pub(crate) fn lasting_stall(&self) -> Option<Cause> {
         let stall = (*self.redirects.stall.borrow())?;
-        (self.now() >= stall.lasting_from).then_some(stall.cause)
+        // A very slow disk is always stalled, but completes each call in time.
+        let times_out = stall.cause == Cause::Damaged || self.progress().longest_wait() >= self.limits.request_timeout;
+        (times_out && self.now() >= stall.lasting_from).then_some(stall.cause)
     }
 
     /// As [`Node::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd.
