@@ -73,8 +73,15 @@ pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -
 /// So it moves only watches that require a leader: their clients prefer an error to silence.
 pub(super) async fn ended_watch(node: &Node, caller: &Caller, can_resume: impl Fn() -> bool) -> Status {
     let call = stream(caller, Method::Watch);
-    let is_movable =
-        |cause| (caller.needs_leader() || cause == Cause::Damaged && caller.reopens_streams()) && can_resume();
+    // A gRPC library that does not reopen the stream would report an error where etcd gives none.
+    let is_movable = |cause| {
+        let may_end = if caller.reopens_streams() {
+            caller.needs_leader() || cause == Cause::Damaged
+        } else {
+            caller.needs_leader() && (cause == Cause::Damaged || matches!(caller, Caller::Gateway(_)))
+        };
+        may_end && can_resume()
+    };
     tokio::select! {
         status = node.displaced_stream(call, is_movable) => status,
         () = node.leadership().wait_lost(), if caller.needs_leader() => {

@@ -112,6 +112,10 @@ fn spawn_watch(hub: Arc<mvcc::watch::WatchHub>) -> Sender<()> {
 
 /// Starts all threads.
 pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: Settings) -> Threads {
+    // Before Raft runs: the job frees the previous process's segment for a moment, and a snapshot could take that space.
+    if let Some(job) = machines.wal.segment_to_prepare() {
+        machines.wal.prepared(job.run(&settings.disk));
+    }
     let compactions = Arc::new(CompactionQueue::default());
     let (chore_sender, chore_receiver) = unbounded();
     let (ready_sender, ready) = tokio::sync::watch::channel(false);
