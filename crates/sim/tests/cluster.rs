@@ -110,7 +110,7 @@ fn disk_rollback_leaves_one_history_in_service() {
 #[test]
 fn disk_rollback_keeps_deciding_votes() {
     let path = "a copy of a disk was discarded, because it lacked a deciding vote";
-    holds_on_path(19, &with_operations(3, Operations::PutDisksBack), path);
+    holds_on_path(4, &with_operations(3, Operations::PutDisksBack), path);
 }
 
 /// NOSPACE recovery must not compact to a revision that clients saw only before the rollback.
@@ -411,20 +411,20 @@ fn cluster_growing_from_one_member_serves_no_stale_read() {
 #[test]
 fn empty_store_raises_no_false_corrupt_alarm() {
     holds_on_path(12, &of_members(3), "a leader hashed a store without keys");
-    holds_on_path(17, &of_members(3), "a leader had the hash of a compacted revision without keys");
+    holds_on_path(18, &of_members(3), "a leader had the hash of a compacted revision without keys");
 }
 
 /// A learner that has caught up and then failed must not be promoted.
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(1764, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(1054, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
 #[test]
 fn unrevoked_expired_lease_is_not_reported_as_not_found() {
-    holds_on_path(1888, &Settings::default(), "a renewal of an expired lease timed out");
+    holds_on_path(1344, &Settings::default(), "a renewal of an expired lease timed out");
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Wal {
         state: AppendState,
     ) -> Wal {
         assert!(!segments.is_empty(), "a WAL needs at least one segment");
-        Wal {
+        let mut wal = Wal {
             disk: disk.clone(),
             dir: dir.to_owned(),
             options,
@@ -118,7 +118,10 @@ impl Wal {
             tmp_count: 0,
             total_bytes: 0,
             poisoned: false,
-        }
+        };
+        // Opening has freed the space after the last record.
+        wal.allocate_tail();
+        wal
     }
 
     /// Appends a batch, and starts a new segment if the current one is full. The batch is not durable until
@@ -319,16 +322,20 @@ impl Wal {
         self.average_sync_bytes < SMALL_SYNC_BYTES
     }
 
+    /// All at once: with few extents, a sync has only the inode to journal.
+    fn allocate_tail(&mut self) {
+        if !std::mem::replace(&mut self.is_allocated, true) {
+            let rest = self.options.segment_bytes.saturating_sub(self.written_to);
+            self.tail().file.allocate(self.written_to, rest);
+        }
+    }
+
     /// Keeps allocated blocks on the disk ahead of the records, and zeros in them while syncs are small.
     fn fill_ahead(&mut self) -> Result<(), WalError> {
         if self.written_to <= self.filled_to {
             return Ok(());
         }
-        // All at once: with few extents, a sync has only the inode to journal.
-        if !std::mem::replace(&mut self.is_allocated, true) {
-            let rest = self.options.segment_bytes.saturating_sub(self.written_to);
-            self.tail().file.allocate(self.written_to, rest);
-        }
+        self.allocate_tail();
         if !self.has_small_syncs() {
             return Ok(());
         }

@@ -117,13 +117,17 @@ fn segments_rotate_while_preallocation_is_pending() {
 
 /// Another program may fill the disk at any time.
 #[test]
-fn the_current_and_the_next_segment_are_allocated_from_the_first_write() {
+fn the_current_and_the_next_segment_are_allocated_also_after_a_restart() {
     use std::os::unix::fs::MetadataExt;
     let temp = tempfile::tempdir().unwrap();
     let disk: DynDisk = Arc::new(OsDisk::without_sync());
     let options = Options { segment_bytes: 8 << 20 };
     let mut log = Wal::create_with(&disk, temp.path(), b"metadata", options).unwrap();
     append(&mut log, 1);
+    drop(log);
+    let mut log = Wal::open_with(&disk, temp.path(), &walpb::Snapshot::default(), options)
+        .unwrap()
+        .wal;
     let job = log.segment_to_prepare().expect("a job");
     log.prepared(job.run(&disk));
     for name in [wal::segments(&disk, temp.path()).unwrap()[0].to_string(), "0.tmp".to_owned()] {
