@@ -369,7 +369,7 @@ async fn check_reads(
         let validate = move || task_node.store().validate_txn(&txn).map_err(|error| task_node.read_error(error));
         node.pools().reads.run(caller.client(), validate).await?
     };
-    node.read_authorized(caller, check, || validate()).await
+    node.read_authorized(caller, check, validate).await
 }
 
 async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> Result<Encoded, Status> {
