@@ -200,3 +200,24 @@ fn auto_join_needs_peer_certificates() {
     assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
     assert!(member.log_text().contains("--auto-join-insecure"), "{}", member.log_text());
 }
+
+/// The leader could not verify such an applicant, and would send it the database in plain text.
+#[tokio::test]
+async fn a_certificate_for_the_peer_port_admits_no_member_at_a_url_without_tls() {
+    let (dir, ca) = (tempfile::tempdir().unwrap(), TestCa::new());
+    ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let certificates = ca.mtls_flags("member").into_iter().filter(|(name, _)| name.starts_with("peer-"));
+    let mut extra: Vec<_> = certificates.collect();
+    extra.extend(["auto-join", "auto-join-insecure"].map(|name| (name, "true".to_owned())));
+    let cluster = Cluster::start_with(dir.path(), Some(ca), &[("auto-join", "true")]);
+    cluster.put(0, "key", "value").await;
+
+    let mut spec = named_spec(dir.path(), 3);
+    let (first, own) = (cluster.specs[0].peer_port, spec.peer_port);
+    let listed = format!("m0=https://127.0.0.1:{first},m3=http://127.0.0.1:{own}");
+    extra.extend(flags(3, &spec, "http", &listed, "existing"));
+    configure(&mut spec, dir.path(), 3, &extra, ConfigStyle::Equals);
+    wait_for_log(&spec.spawn(), "needs --auto-join-insecure at the leader", 1).await;
+    let list: pb::MemberListResponse = cluster.call(0, MEMBER_LIST, &pb::MemberListRequest::default()).await;
+    assert_eq!(list.members.len(), 3);
+}

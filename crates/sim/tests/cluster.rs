@@ -59,7 +59,7 @@ fn of_members(members: usize) -> Settings {
 #[test]
 #[ignore = "long"]
 fn invariants_hold_with_three_members() {
-    let totals = run_passing_seeds(1..121, &of_members(3));
+    let totals = run_passing_seeds(1..151, &of_members(3));
     // Passing proves nothing if the runs did no work.
     assert!(
         totals.answered > 10_000 && totals.restarts > 100 && totals.terms > 200 && totals.watched > 5_000,
@@ -435,7 +435,7 @@ fn overwritten_entries_stay_overwritten() {
 #[test]
 fn watch_has_no_gap_during_snapshot_install() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
-    holds_on_path(18, &of_members(3), path);
+    holds_on_path(2, &of_members(3), path);
 }
 
 #[test]

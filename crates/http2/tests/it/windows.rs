@@ -57,3 +57,35 @@ async fn large_messages_take_few_round_trips_in_both_directions() {
     let round_trips = started.elapsed().div_duration_f64(ROUND_TRIP);
     assert!(round_trips < 20.0, "{round_trips}; fixed windows take over 100");
 }
+
+/// A larger window takes new SETTINGS, and calls arrive before the client has acknowledged those.
+#[tokio::test(start_paused = true)]
+async fn only_a_call_before_the_first_settings_counts_as_a_skipped_handshake() {
+    for waits_for_handshake in [true, false] {
+        let ((server, far), (client, near)) = (duplex(1 << 20), duplex(1 << 20));
+        let (far, near) = (split(far), split(near));
+        delay(far.0, near.1);
+        delay(near.0, far.1);
+        let service = Arc::default();
+        common::serve(server, Config::default(), &service);
+        let (client, connection) = connect(client, Options::default());
+        tokio::spawn(connection);
+        if waits_for_handshake {
+            tokio::time::sleep(2 * ROUND_TRIP).await;
+        }
+        let mut calls = tokio::task::JoinSet::new();
+        for _ in 0..100 {
+            let client = client.clone();
+            calls.spawn(async move {
+                client
+                    .unary("/test.Toy/Echo", &Metadata::new(), None, vec![7; 100 << 10].into())
+                    .await
+                    .is_ok()
+            });
+            tokio::time::sleep(ROUND_TRIP / 25).await;
+        }
+        assert!(calls.join_all().await.into_iter().all(|is_ok| is_ok));
+        let skipped = service.after_skipped_handshake.load(std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(skipped, if waits_for_handshake { 0 } else { 100 });
+    }
+}

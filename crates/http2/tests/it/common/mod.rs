@@ -54,6 +54,8 @@ pub struct TestService {
     /// The number of running `Hang` and streaming handlers.
     pub hanging: Arc<AtomicI64>,
     pub resume: Arc<Notify>,
+    /// The unary calls on connections that have skipped the handshake.
+    pub after_skipped_handshake: AtomicU64,
 }
 
 /// Increments a counter until it is dropped.
@@ -93,6 +95,8 @@ impl Service for TestService {
     }
 
     fn unary(&self, method: MethodId, cx: Context, message: Bytes) -> Reply {
+        self.after_skipped_handshake
+            .fetch_add(cx.metadata.has_skipped_handshake().into(), Ordering::Relaxed);
         match method {
             ECHO => Reply::Ready(Ok(Encoded::from(message))),
             LATER => Reply::later(async move {
