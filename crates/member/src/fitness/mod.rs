@@ -263,6 +263,11 @@ impl Fitness {
         self.is_quarantined
     }
 
+    /// Whether this leader has had entries for half an election timeout without committing any.
+    pub fn is_commit_overdue(&self) -> bool {
+        self.placement.commit_wait(self.clock) >= self.election / 2
+    }
+
     /// Whether this peer has reported within its election timeout.
     pub fn hears(&self, peer: MemberId) -> bool {
         self.peers.fresh(peer.0).is_some()

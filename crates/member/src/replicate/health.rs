@@ -150,12 +150,13 @@ impl Replicator {
         }
     }
 
-    /// Whether the other voters have committed an entry that this leader has not synced. Without that proof, a successor
-    /// might need this member's disk for its election, and the cluster would have no leader until the stall ends.
+    /// Whether the other voters have committed an entry that this leader has not synced, and no later entry is overdue.
+    /// Without that proof, a successor might need this member's disk for its election, and the cluster would have no
+    /// leader until the stall ends.
     pub(super) fn commits_without_own_wal(&self) -> bool {
-        self.node
-            .progress()
-            .any(|(id, own)| id == self.member.0 && own.matched < self.commit)
+        let mut progress = self.node.progress();
+        let is_ahead_of_own_wal = progress.any(|(id, own)| id == self.member.0 && own.matched < self.commit);
+        is_ahead_of_own_wal && !self.fitness().is_some_and(Fitness::is_commit_overdue)
     }
 
     /// Transfers leadership because a disk has stalled.

@@ -292,6 +292,16 @@ fn a_member_is_fit_as_soon_as_a_lost_quorum_returns() {
 }
 
 #[test]
+fn a_leader_with_a_paused_disk_stays_when_a_second_disk_pauses() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+    cluster.gray.sync_time[0] = 60 * SECOND;
+    cluster.run(SECOND * 2 / 5);
+    cluster.gray.sync_time[1] = 60 * SECOND;
+    cluster.run(3 * SECOND);
+    assert_eq!(cluster.gray.transfers, []);
+}
+
+#[test]
 fn a_hung_disk_stalls_its_member() {
     for (at, causes) in [(0, vec![TransferCause::StalledDisk]), (1, vec![])] {
         let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
