@@ -181,11 +181,12 @@ async fn certificates_and_crls_are_reloaded_without_a_restart() {
     assert!(member.terminate().success());
 }
 
+/// Without a CA, `--client-cert-auth` has no effect, as in etcd.
 #[tokio::test]
 async fn auto_tls_serves_a_self_signed_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
     let ca = TestCa::new();
-    let mut spec = MemberSpec::new(dir.path()).with(&["--auto-tls"]);
+    let mut spec = MemberSpec::new(dir.path()).with(&["--auto-tls", "--client-cert-auth"]);
     spec.client_scheme = "https";
     let file = spec.data.join("fixtures/client/cert.pem").to_string_lossy().into_owned();
     for round in 0..2 {

@@ -107,6 +107,10 @@ fn check_clients(config: &Config) -> Result<Option<Arc<ServerTls>>, StartupError
         .collect();
     if config.auto_tls {
         if client_tls.is_empty() {
+            // As in etcd. Without a CA, no client could pass the check.
+            if client_tls.trusted_ca_file.is_empty() && std::mem::take(&mut client_tls.client_cert_auth) {
+                log::warn("ignoring client cert auth: --auto-tls is set without --trusted-ca-file", &[]);
+            }
             self_signed(config, CLIENT, &urls, &mut client_tls)?;
         } else {
             log::warn("ignoring client auto TLS since certs given", &[]);
