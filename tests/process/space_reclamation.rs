@@ -1,11 +1,17 @@
 //! Automatic defragmentation and NOSPACE recovery: a full database becomes writable without a defragment or disarm
 //! command.
 
+use std::os::unix::fs::MetadataExt;
+
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
+use serde_json::json;
 
+use crate::auth::call_json;
 use testkit::cluster::{Cluster, PUT};
-use testkit::wait::{ensure, until};
+use testkit::member::MemberSpec;
+use testkit::requests::connect;
+use testkit::wait::{ensure, until, wait_for_log};
 
 const QUOTA: i64 = 16 << 20;
 
@@ -49,6 +55,26 @@ async fn a_full_cluster_accepts_writes_after_a_compaction() {
         let check = async || ensure(cluster.status(member).await.db_size < QUOTA / 2, "the file has not shrunk");
         until(check, || cluster.log(member)).await;
     }
+}
+
+#[tokio::test]
+async fn reclaimed_space_stays_allocated_until_an_operator_defragments() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    let file = || std::fs::metadata(spec.data.join("member/snap/db")).expect("the database");
+    let request = json!({"key": "aw==", "value": "eHh4".repeat(100_000)});
+    for _ in 0..40 {
+        call_json(&client, "KV/Put", &request, None).await;
+    }
+    call_json(&client, "KV/Compact", &json!({"revision": 41, "physical": true}), None).await;
+    wait_for_log(&member, "finished automatic defragmentation", 1).await;
+    assert!(file().len() < 4 << 20, "{}", file().len());
+    assert!(file().blocks() * 512 > 10 << 20, "{} blocks", file().blocks());
+
+    call_json(&client, "Maintenance/Defragment", &json!({}), None).await;
+    assert!(file().blocks() * 512 < 4 << 20, "{} blocks", file().blocks());
 }
 
 /// Deletes free no pages until they are committed, so a check before the commit underestimates the reclaimable space.

@@ -114,6 +114,11 @@ impl Committer {
         self.failed = false;
         Ok(reclaimed)
     }
+
+    /// See [`bolt::Db::reserve`].
+    pub fn reserve(&mut self, bytes: u64) {
+        self.slot.load().db.reserve(bytes);
+    }
 }
 
 /// Returns the checksums of the new commit.

@@ -176,6 +176,16 @@ impl Db {
         Ok(tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_some())
     }
 
+    /// Keeps `bytes` of disk space allocated beyond the end of the file, and releases any more. This is only advice to
+    /// the file system.
+    pub fn reserve(&self, bytes: u64) {
+        let writer = self.writer.lock();
+        // Setting the same length releases the blocks beyond it.
+        if writer.poisoned.is_none() && self.handle.file.set_len(writer.file_len).is_ok() && bytes > 0 {
+            self.handle.file.allocate(writer.file_len, bytes);
+        }
+    }
+
     /// Truncates the file to the size that both meta pages need. Returns the number of bytes removed.
     fn truncate_file(&self, writer: &mut Writer) -> Result<u64, CommitError> {
         let mark = self.current().meta.mark.max(writer.older_mark);

@@ -90,8 +90,8 @@ pub trait DiskFile: Send + Sync + 'static {
     fn settle(&self) -> io::Result<()>;
     /// Starts writeback of a range, so that a later sync has less to do. Guarantees nothing.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
-    /// Asks the file system to allocate blocks for a range inside the file, without writing them. Only advice: a lack
-    /// of space is reported by the write.
+    /// Asks the file system to allocate blocks for a range, without writing them or changing the file's length. Only
+    /// advice: a lack of space is reported by the write.
     fn allocate(&self, _offset: u64, _len: u64) {}
     /// Identifies the file and its last modification by any process. `None` if that is unknown, or if syncs prove
     /// nothing.

@@ -21,6 +21,9 @@ pub const MIN_FREE_BYTES: u64 = 1 << 20;
 /// Free space up to 1/`MIN_FREE_SHARE` of the file is also left, because a steady workload would allocate it again.
 const MIN_FREE_SHARE: u64 = 4;
 const MIN_FREE_SHARE_NEAR_QUOTA: u64 = 64;
+/// Up to this much of the reclaimed space stays allocated to the file. etcd keeps all of it, so it can still write when
+/// another program has filled the volume, but only until the two WAL segments that it has allocated are full.
+const MAX_RESERVED_BYTES: u64 = 128 << 20;
 
 /// Space that is left for steady churn is reclaimed after all if no compaction follows for this long, and for two of
 /// its cycles.
@@ -108,6 +111,8 @@ pub struct AutoDefrag {
     /// The trigger of the last complete run.
     last: Option<Trigger>,
     churn: Churn,
+    /// The largest size of the file since the last manual defragmentation.
+    largest_size: u64,
 }
 
 impl AutoDefrag {
@@ -119,6 +124,7 @@ impl AutoDefrag {
             run: None,
             last: None,
             churn: Churn::default(),
+            largest_size: 0,
         }
     }
 
@@ -155,12 +161,23 @@ impl AutoDefrag {
     }
 
     pub fn measured(&mut self, size: u64, free: u64) -> Step {
+        self.largest_size = self.largest_size.max(size);
         self.run.take_if(|run| {
             let is_near_quota = run.trigger.is_near_quota;
             let reused = if is_near_quota { 0 } else { self.churn.expected(run.started) };
             !is_worthwhile(size, free.saturating_sub(reused), self.min_free_bytes, is_near_quota)
         });
         if self.run.is_some() { Step::Reclaim } else { Step::Idle }
+    }
+
+    /// How much disk space to keep allocated after a run has shrunk the file to `size`.
+    pub fn reserve(&self, size: u64) -> u64 {
+        self.largest_size.saturating_sub(size).min(MAX_RESERVED_BYTES)
+    }
+
+    /// An operator has defragmented the database, which releases all space.
+    pub fn release_reserve(&mut self) {
+        self.largest_size = 0;
     }
 
     pub fn reclaimed(&mut self, now: Duration, result: &backend::Reclaimed) -> Step {

@@ -201,6 +201,10 @@ impl CommitThread {
                 self.commit();
             }
         }
+        self.committer.reserve(0);
+        if let Some(defrag) = &mut self.auto_defrag {
+            defrag.release_reserve();
+        }
         self.node.metrics().disk_defrag_inflight.set(0);
         self.node
             .metrics()

@@ -28,6 +28,7 @@ impl CommitThread {
                     Err(error) => fatal("failed to defragment the database", &error),
                 },
                 Step::Finished { freed_bytes, took } if freed_bytes > 0 => {
+                    self.committer.reserve(defrag.reserve(self.node.backend().size()));
                     let summary = [field("freed-bytes", freed_bytes), field("took", took)];
                     let fields = [&summary[..], &db_sizes(&self.node)[..]].concat();
                     break log::info("finished automatic defragmentation", &fields);
