@@ -43,6 +43,20 @@ async fn wait_for_voters(cluster: &Cluster, count: usize, former: u64) {
     until(check, || cluster.log(count - 1)).await;
 }
 
+const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+fn damage_wal(wal: &Path, text: &str) {
+    let path = wal.join(FIRST_SEGMENT);
+    let bytes = fs::read(&path).unwrap();
+    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(b"#", at as u64)
+        .unwrap();
+}
+
 async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
     wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
 }
@@ -64,26 +78,14 @@ async fn a_member_that_loses_its_disk_or_its_wal_returns_under_a_new_id() {
     wait_for_voters(&cluster, 3, former).await;
     assert_eq!(cluster.get(2, "first key", false).await.as_deref(), Some("value"));
 
-    cluster.kill(1);
-    cluster.specs[1].arguments.as_mut().unwrap().push("--scrub-interval=1s".to_owned());
-    cluster.restart(1);
     let former = cluster.status(1).await.header.unwrap().member_id;
+    cluster.kill(1);
     let wal = cluster.specs[1].data.join("member/wal");
-    let name = "0000000000000000-0000000000000000.wal";
-    let at = fs::read(wal.join(name))
-        .unwrap()
-        .windows(9)
-        .position(|window| window == b"first key")
-        .unwrap();
-    fs::File::options()
-        .write(true)
-        .open(wal.join(name))
-        .unwrap()
-        .write_all_at(b"F", at as u64)
-        .unwrap();
+    damage_wal(&wal, "first key");
+    cluster.restart(1);
     wait_for_voters(&cluster, 3, former).await;
     assert_eq!(cluster.get(1, "first key", false).await.as_deref(), Some("value"));
-    assert!(wal.join("damaged").join(name).exists());
+    assert!(wal.join("damaged").join(FIRST_SEGMENT).exists());
 
     cluster.kill(1);
     fs::remove_dir_all(&wal).unwrap();
@@ -121,19 +123,27 @@ async fn a_cluster_grows_from_one_member_to_three_and_replaces_its_founder() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
-async fn a_member_with_a_damaged_wal_keeps_running_while_no_leader_would_replace_it() {
+async fn a_running_member_with_a_damaged_wal_keeps_its_id_and_can_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = configured(dir.path(), &[3, 3, 3], &[("scrub-interval", "100ms".to_owned())]);
-    for spec in &mut cluster.specs[..2] {
-        spec.arguments.as_mut().unwrap().push("--auto-join=false".to_owned());
-    }
     (0..3).for_each(|index| cluster.restart(index));
-    cluster.put(2, "key", "value").await;
-    fs::remove_file(cluster.specs[2].data.join("member/wal/0000000000000000-0000000000000000.wal")).unwrap();
-    wait_for_line(&cluster, 2, "runs without --auto-join").await;
-    assert!(!cluster.log(2).contains("restarting this member"), "{}", cluster.log(2));
-    assert_eq!(cluster.get(2, "key", true).await.as_deref(), Some("value"));
+    cluster.put(2, "first key", "value").await;
+    let id = cluster.status(2).await.header.unwrap().member_id;
+    let wal = cluster.specs[2].data.join("member/wal");
+    let is_written = || {
+        fs::read(wal.join(FIRST_SEGMENT)).unwrap()[..1 << 20]
+            .windows(9)
+            .any(|it| it == b"first key")
+    };
+    until(async || ensure(is_written(), "the WAL lacks the key"), || cluster.log(2)).await;
+    damage_wal(&wal, "first key");
+    wait_for_line(&cluster, 2, "repaired this member's WAL").await;
+    assert!(!wal.join(FIRST_SEGMENT).exists());
+
+    cluster.kill(2);
+    cluster.restart(2);
+    assert_eq!(cluster.get(2, "first key", false).await.as_deref(), Some("value"));
+    assert_eq!(cluster.status(2).await.header.unwrap().member_id, id);
 }
 
 #[tokio::test]
@@ -154,6 +164,10 @@ async fn two_empty_members_of_three_wait_and_stay_live() {
             .unwrap()
             .contains("waiting to join a cluster")
     );
+    let client = format!("127.0.0.1:{}", cluster.specs[0].client_port);
+    assert!(http(&client, "GET /health?serializable=true HTTP/1.1").unwrap().contains("200 OK"));
+    let diagnostics = http(&client, "GET /diagnostics?starting=true HTTP/1.1").unwrap();
+    assert!(diagnostics.contains("may have data: m2"), "{diagnostics}");
     assert!(!cluster.specs[0].data.join("member").exists());
 
     cluster.restart(2);

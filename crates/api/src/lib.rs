@@ -25,6 +25,9 @@ pub const SERVER_VERSION: &str = "3.7.4";
 
 /// As the query of a request, and over TLS also as an ALPN protocol, it gets a response from a member that is not ready.
 pub const STARTING_MARK: &str = "starting=true";
+
+/// In each response of a process that has no member, with the name of its state. The body of a 503 says why it waits.
+pub const STATE_HEADER: &str = "quorate-state";
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 

@@ -42,7 +42,7 @@ use world::fail;
 pub use batch::{Batch, RevisionKey};
 pub use bolt::{OpenError, Reclaimed, Stage};
 pub use bucket::Bucket;
-pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums};
+pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums, unverified_marker};
 pub use commit::{Committed, Committer};
 pub use error::BackendError;
 pub use keys::{AscendingReader, Entries, KeyReader};
@@ -209,7 +209,14 @@ impl Backend {
 
     /// The first damage that a read of this database has found.
     pub fn damage(&self) -> Option<String> {
-        self.slot.load().state.load().checks.as_ref()?.damage.get().cloned()
+        let found = || self.slot.load().state.load().checks.as_ref()?.damage.get().cloned();
+        self.read_error().or_else(found)
+    }
+
+    /// Describes the first page that the disk has failed to read. Reads have seen zeros instead.
+    pub fn read_error(&self) -> Option<String> {
+        let offset = self.slot.load().db.unreadable_offset()?;
+        Some(format!("the disk cannot read the database at byte {offset} (SIGBUS)"))
     }
 
     /// Whether [`Backend::read_keys`] has yet to compute the checksums from the database's content.

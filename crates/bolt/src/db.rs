@@ -161,6 +161,11 @@ impl Db {
         self.current.lock().meta.mark * self.handle.page_size as u64
     }
 
+    /// See [`world::DiskFile::unreadable_offset`].
+    pub fn unreadable_offset(&self) -> Option<u64> {
+        self.handle.file.unreadable_offset()
+    }
+
     /// Bytes of free pages, excluding those that a reader can still reach. 0 if the database is read-only.
     pub fn free_bytes(&self) -> u64 {
         self.free_pages.load(Ordering::Relaxed) * self.handle.page_size as u64

@@ -3,6 +3,7 @@
 use super::Retention;
 use super::help::{ETCD_VERSION, arch};
 use super::startup::Prepared;
+use crate::Feature;
 use compat::url::Url;
 use std::time::Duration;
 use telemetry::log::{Field, display, field};
@@ -81,7 +82,10 @@ fn limits(prepared: &Prepared) -> Vec<Field<'_>> {
         field("max-concurrent-streams", config.max_concurrent_streams),
         field("pre-vote", config.pre_vote),
         display("feature-gates", &config.feature_gates),
-        field("initial-corrupt-check", config.feature_gates.is_on("InitialCorruptCheck")),
+        field(
+            "initial-corrupt-check",
+            config.feature_gates.is_enabled(Feature::InitialCorruptCheck),
+        ),
         field("corrupt-check-time-interval", config.corrupt_check_time),
         field("compact-check-time-interval", config.compact_hash_check_time),
         field("auto-compaction-mode", &config.auto_compaction_mode),

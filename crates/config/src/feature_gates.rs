@@ -71,6 +71,44 @@ pub const GATES: &[Gate] = &[
     gate("TxnModeWriteWithSharedBuffer", Stage::Beta),
 ];
 
+macro_rules! features {
+    ($($name:ident),*) => {
+        /// A gate that the code can ask for. A test checks that each is in [`GATES`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature {
+            $($name),*
+        }
+
+        impl Feature {
+            pub const ALL: &[Feature] = &[$(Feature::$name),*];
+
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Feature::$name => stringify!($name)),*
+                }
+            }
+        }
+    };
+}
+
+features!(
+    CompactHashCheck,
+    EarlyCommit,
+    FastFailover,
+    FastLeaseKeepAlive,
+    FastStartup,
+    InitialCorruptCheck,
+    LeaseCheckpoint,
+    LeaseCheckpointPersist,
+    PriorityRequest,
+    SelfRepair,
+    SetMemberLocalAddr,
+    StepAside,
+    StopGRPCServiceOnDefrag,
+    TxnModeWriteWithSharedBuffer
+);
+
 const fn gate(name: &'static str, stage: Stage) -> Gate {
     Gate { name, stage }
 }
@@ -120,7 +158,15 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Whether the gate is enabled. An unknown gate is disabled.
+    pub fn is_enabled(&self, feature: Feature) -> bool {
+        match feature {
+            // It costs one request per member and compaction, so it runs unless it is turned off.
+            Feature::CompactHashCheck => self.explicit_value(feature.name()) != Some(false),
+            _ => self.is_on(feature.name()),
+        }
+    }
+
+    /// The gate's value by etcd's rules, for a name that comes from a table. An unknown gate is disabled.
     pub fn is_on(&self, name: &str) -> bool {
         let Some(gate) = find(name) else { return false };
         if let Some(on) = self.overrides.get(gate.name) {
@@ -155,4 +201,15 @@ impl fmt::Display for FeatureGates {
 
 fn find(name: &str) -> Option<&'static Gate> {
     GATES.iter().find(|gate| gate.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_features_are_the_gates() {
+        let gates = GATES.iter().filter(|gate| !gate.is_generic()).map(|gate| gate.name);
+        assert!(gates.eq(Feature::ALL.iter().map(|feature| feature.name())));
+    }
 }

@@ -26,6 +26,7 @@ mod yaml;
 pub use crate::deprecated::root::*;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
+pub use feature_gates::Feature;
 pub use listeners::Tls;
 pub use load::{Exit, arguments, environment, from_flags, load, print_stderr, print_stdout};
 pub use retention::Retention;

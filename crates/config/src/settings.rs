@@ -5,6 +5,7 @@
 
 use super::feature_gates::FeatureGates;
 use super::flags;
+use crate::Feature;
 use compat::duration::GoDuration;
 use compat::url::Url;
 use std::collections::BTreeSet;
@@ -372,7 +373,7 @@ impl Config {
             .iter()
             .filter_map(|url| url.host_port()?.0.parse().ok());
         let mut usable = addresses.filter(|address: &IpAddr| !address.is_loopback() && !address.is_unspecified());
-        usable.next().filter(|_| self.feature_gates.is_on("SetMemberLocalAddr"))
+        usable.next().filter(|_| self.feature_gates.is_enabled(Feature::SetMemberLocalAddr))
     }
 
     /// The heartbeat interval, which is one Raft tick.

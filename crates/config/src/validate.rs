@@ -3,6 +3,7 @@
 //! The messages are etcd's, and so is the order, because only the first failure is reported.
 
 use super::Config;
+use crate::Feature;
 use compat::duration::GoDuration;
 use compat::strconv::quote;
 use compat::url::{self, Url};
@@ -269,10 +270,10 @@ fn check_audit(config: &Config) -> Result<(), Invalid> {
 
 fn check_gates(config: &Config) -> Result<(), Invalid> {
     let gates = &config.feature_gates;
-    if gates.is_on("LeaseCheckpointPersist") && !gates.is_on("LeaseCheckpoint") {
+    if gates.is_enabled(Feature::LeaseCheckpointPersist) && !gates.is_enabled(Feature::LeaseCheckpoint) {
         return invalid("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint");
     }
-    if gates.is_on("LeaseCheckpoint") && !gates.is_on("LeaseCheckpointPersist") {
+    if gates.is_enabled(Feature::LeaseCheckpoint) && !gates.is_enabled(Feature::LeaseCheckpointPersist) {
         log::warn(
             "Detected that checkpointing is enabled without persistence. Consider enabling feature gate \
              LeaseCheckpointPersist",

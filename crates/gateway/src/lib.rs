@@ -32,6 +32,7 @@ pub mod workers;
 pub use access::Access;
 pub use endpoints::profile;
 pub use endpoints::{version_json, version_json_as};
+pub use starting::hold as hold_connection;
 pub use traits::{Alarm, BoxFuture, Call, Metadata, Rpc, StatusSource, Versions};
 
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! What a client port does until the member serves clients: it responds to the doctor, and lets all else wait.
+//! What a client port does until the member serves clients: it responds to the doctor and to liveness probes, and
+//! lets all else wait.
 //!
 //! etcd leaves such connections in the backlog, so ours wait before their first byte is read. After a TLS handshake, a client
 //! would send writes, give up, and have them applied much later. A health check could take it for readiness.
@@ -19,11 +20,14 @@ const MAX_WAIT: Duration = Duration::from_secs(120);
 const PEEKS: usize = 20;
 const PEEK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Waits until the member is ready, or the connection has turned out to be the doctor's. Returns false if the
-/// connection must give its slot to a newer one.
-pub(crate) async fn hold(incoming: &mut Incoming, is_ready: watch::Receiver<bool>) -> bool {
+/// The doctor's mark is also in its TLS handshake. A liveness probe is recognizable only without TLS.
+const MARKS: [&str; 3] = [api::STARTING_MARK, "GET /livez", "serializable=true HTTP/1"];
+
+/// Waits until the member is ready, or the connection has turned out to be the doctor's or a liveness probe. Returns
+/// false if the connection must give its slot to a newer one.
+pub async fn hold(incoming: &mut Incoming, is_ready: watch::Receiver<bool>) -> bool {
     let mut peeks = 0;
-    while !*is_ready.borrow() && !incoming.has_sent(api::STARTING_MARK) {
+    while !*is_ready.borrow() && !MARKS.iter().any(|mark| incoming.has_sent(mark)) {
         peeks += 1;
         tokio::select! {
             () = wait(is_ready.clone()) => {}
@@ -61,8 +65,11 @@ pub(crate) struct StartingSite {
 impl Site for StartingSite {
     fn handle(self: Arc<Self>, kind: ListenerKind, peer: Peer, request: Request<Body>) -> BoxFuture<Response<Body>> {
         let uri = request.uri();
-        let is_early =
-            uri.query() == Some(api::STARTING_MARK) && matches!(uri.path(), "/" | "/metrics" | "/diagnostics");
+        let is_early = match uri.path() {
+            "/" | "/metrics" | "/diagnostics" => uri.query() == Some(api::STARTING_MARK),
+            "/health" => uri.query().is_some_and(|query| query.ends_with("serializable=true")),
+            path => path.starts_with("/livez"),
+        };
         Box::pin(async move {
             if !is_early {
                 wait(self.is_ready.clone()).await;

@@ -10,6 +10,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 pub use compat::signals;
+pub use world::os::survive_read_errors;
 
 pub use self::oom::oom_kills;
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
@@ -27,10 +28,22 @@ pub const FILES_FOR_METRICS: u64 = 32;
 /// # Errors
 /// The socket cannot be written to.
 pub fn notify_ready() -> io::Result<bool> {
+    notify_manager(b"READY=1\n")
+}
+
+/// Asks systemd to wait at least this much longer for the startup. Returns as [`notify_ready`].
+///
+/// # Errors
+/// As [`notify_ready`].
+pub fn extend_start_timeout(time: std::time::Duration) -> io::Result<bool> {
+    notify_manager(format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()).as_bytes())
+}
+
+fn notify_manager(message: &[u8]) -> io::Result<bool> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
         return Ok(false);
     };
-    notify(socket.as_encoded_bytes(), b"READY=1\n")?;
+    notify(socket.as_encoded_bytes(), message)?;
     Ok(true)
 }
 

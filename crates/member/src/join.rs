@@ -141,6 +141,11 @@ pub enum Admit {
     Done,
 }
 
+/// Names a member in the reason for a refusal.
+pub fn describe(member: &Member) -> String {
+    format!("member {} ({:?} at {})", member.id(), member.name, member.peer_urls.join(","))
+}
+
 /// The leader's memory of recent replacements.
 #[derive(Debug, Default)]
 pub struct Admissions {
@@ -165,13 +170,19 @@ impl Admissions {
             return Ok(Admit::Done);
         }
         if let Some(other) = members.iter().find(|member| has_url(member) != (member.name == applicant.name)) {
-            let (id, name, urls) = (other.id(), &other.name, other.peer_urls.join(","));
+            let other = describe(other);
             return Err(format!(
-                "member {id} ({name:?} at {urls}) has this name or this peer URL, but not both; remove it if it is gone"
+                "{other} has this name or this peer URL, but not both; remove it if it is gone"
             ));
         }
-        if members.iter().filter(|member| member.is_learner && !has_url(member)).count() >= max_learners {
-            return Err("no learner place is free; if a learner is meant to stay, raise --max-learners".to_owned());
+        let learners = members.iter().filter(|member| member.is_learner && !has_url(member));
+        let learners: Vec<String> = learners.map(describe).collect();
+        if learners.len() >= max_learners {
+            return Err(format!(
+                "no learner place is free, because of [{}]; remove a learner that is gone (etcdctl member remove), or \
+                 raise --max-learners if it is meant to stay",
+                learners.join(", ")
+            ));
         }
         let Some(former) = former else { return Ok(Admit::AddLearner) };
         self.replaced.retain(|(_, at)| now < *at + HOUR);

@@ -15,8 +15,9 @@
 //! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route`] derives from those
 //!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`], [`maintenance`],
-//!    [`repair`] and [`join`].
+//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
+//!
+//! [`lifecycle::Lifecycle`] decides when those steps begin and end, and repairs or joins in between.
 
 pub mod admission;
 pub mod alarms;
@@ -32,6 +33,7 @@ pub mod fitness;
 pub mod handles;
 pub mod join;
 pub mod lessor;
+pub mod lifecycle;
 pub mod limits;
 pub mod maintenance;
 pub mod nospace;

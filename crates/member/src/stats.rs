@@ -37,6 +37,8 @@ pub struct Progress {
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
     is_wal_disk_short: AtomicBool,
+    holds_snapshots: AtomicBool,
+    wanted_snapshot: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.
     pub(crate) lease_changes: Mutex<BTreeMap<i64, usize>>,
 }
@@ -64,6 +66,25 @@ impl Progress {
     /// The driver calls this once it has carried out a `RecordSnapshot`.
     pub fn note_snapshot_recorded(&self, index: u64) {
         self.recorded_snapshot.fetch_max(index, Ordering::AcqRel);
+    }
+
+    /// Postpones disk snapshots while a repair fetches a copy of the database. After a snapshot beyond the copy's index,
+    /// the WAL could not continue from the copy.
+    pub fn hold_snapshots(&self, holds: bool) {
+        self.holds_snapshots.store(holds, Ordering::SeqCst);
+    }
+
+    pub(crate) fn holds_snapshots(&self) -> bool {
+        self.holds_snapshots.load(Ordering::SeqCst)
+    }
+
+    /// Makes a disk snapshot due as soon as this index is applied.
+    pub fn want_snapshot(&self, index: u64) {
+        self.wanted_snapshot.store(index, Ordering::Release);
+    }
+
+    pub(crate) fn wanted_snapshot(&self) -> u64 {
+        self.wanted_snapshot.load(Ordering::Acquire)
     }
 }
 

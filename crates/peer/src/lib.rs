@@ -38,7 +38,7 @@ pub use hooks::{
     StreamVerdict, Value,
 };
 pub use pipeline::PIPELINE_QUEUE;
-pub use serve::serve_once;
+pub use serve::{serve_once, serve_one_request};
 pub use shared::{Config, ConfigError, INCARNATION_HEADER, Timing};
 pub use snapshot::{Image, ImageReader, ImageWriter, SNAPSHOTS_IN_FLIGHT, image};
 pub use transport::Transport;

@@ -32,8 +32,20 @@ pub async fn serve_once(
     timeout: Duration,
     answer: impl Fn(&str, &HeaderMap) -> Response<Bytes>,
 ) -> io::Result<()> {
+    serve_one_request(stream, timeout, |uri, headers| answer(uri.path(), headers)).await
+}
+
+/// As [`serve_once`], for an `answer` that also needs the query.
+///
+/// # Errors
+/// As [`serve_once`].
+pub async fn serve_one_request(
+    stream: impl Io + 'static,
+    timeout: Duration,
+    answer: impl Fn(&http::Uri, &HeaderMap) -> Response<Bytes>,
+) -> io::Result<()> {
     let service = service_fn(|request: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(answer(request.uri().path(), request.headers()).map(Body::full)))
+        std::future::ready(Ok::<_, Infallible>(answer(request.uri(), request.headers()).map(Body::full)))
     });
     let serving = http1::Builder::new()
         .keep_alive(false)

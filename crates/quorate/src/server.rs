@@ -1,5 +1,6 @@
 //! The handle of a running member.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use config::startup::Prepared;
 use host::threads::{AbortOnPanic, ThreadGroup};
 use parking_lot::Mutex;
-use service::run::{RunError, Stage, run_until};
+use service::run::{RunError, Stage, run_supervised};
 use tokio::sync::{oneshot, watch};
 
 use crate::{Config, Error};
@@ -29,6 +30,7 @@ pub struct Server {
     /// Closes when the member's threads have exited.
     phase: watch::Receiver<Phase>,
     failure: Arc<Mutex<Option<RunError>>>,
+    is_healing: Arc<AtomicBool>,
     /// The member stops when this is dropped.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), Vec<String>>>>,
@@ -58,10 +60,12 @@ impl Server {
         let (listening, is_listening) = mpsc::channel();
         let failure = Arc::new(Mutex::new(None));
         let failed = failure.clone();
+        let is_healing = Arc::new(AtomicBool::new(false));
+        let heals = is_healing.clone();
         let run = move || {
             let _abort = AbortOnPanic;
             let threads = ThreadGroup::enter();
-            run_until(&prepared, async { drop(stopped.await) }, |stage| match stage {
+            run_supervised(&prepared, async { drop(stopped.await) }, &heals, |stage| match stage {
                 Stage::Listening => drop(listening.send(())),
                 Stage::Ready => drop(phases.send_replace(Phase::Ready)),
                 Stage::Stopped(result) => {
@@ -75,6 +79,7 @@ impl Server {
             client_urls,
             phase,
             failure,
+            is_healing,
             stop: Some(stop),
             thread: Some(std::thread::Builder::new().name("member".to_owned()).spawn(run)?),
             resources: None,
@@ -83,6 +88,12 @@ impl Server {
             Ok(()) => Ok(server),
             Err(_) => Err(server.failure.lock().take().expect("a member that does not listen has failed")),
         }
+    }
+
+    /// For the `etcd` binary: whether this start has needed a repair or a join.
+    #[doc(hidden)]
+    pub fn is_healing(&self) -> bool {
+        self.is_healing.load(Ordering::Relaxed)
     }
 
     /// The advertised client URLs.

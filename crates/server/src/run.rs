@@ -1,5 +1,7 @@
 //! Runs a member as a process: it notifies systemd, and stops on a signal.
 
+use std::time::Duration;
+
 use config::startup::Prepared;
 use member::bootstrap::OpenError;
 use quorate::Server;
@@ -8,12 +10,17 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub use service::run::RunError;
 
+/// While a starting member heals, systemd is asked this often to wait for [`EXTENSION`] more.
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
+const EXTENSION: Duration = Duration::from_secs(30);
+
 /// Runs a member until it receives SIGTERM or SIGINT, or is removed from the cluster.
 ///
 /// # Errors
 /// When it cannot start.
 pub fn run(prepared: &Prepared) -> Result<(), RunError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    host::survive_read_errors()?;
     runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
@@ -21,7 +28,7 @@ pub fn run(prepared: &Prepared) -> Result<(), RunError> {
         }
         let server = Server::start_prepared(prepared.clone())?;
         let serving = async {
-            if server.ready().await.is_ok()
+            if wait_ready(&server).await
                 && let Err(error) = host::notify_ready()
             {
                 log::warn("failed to notify systemd for readiness", &[error_field(&error)]);
@@ -47,4 +54,20 @@ pub fn run(prepared: &Prepared) -> Result<(), RunError> {
         }
         result
     })
+}
+
+/// Returns false if the member stops instead. A timeout would only make its repair or its join begin again.
+async fn wait_ready(server: &Server) -> bool {
+    let mut has_warned = false;
+    loop {
+        if let Ok(ready) = tokio::time::timeout(EXTENSION_INTERVAL, server.ready()).await {
+            return ready.is_ok();
+        }
+        if server.is_healing()
+            && let Err(error) = host::extend_start_timeout(EXTENSION)
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            log::warn("failed to extend systemd's start timeout", &[error_field(&error)]);
+        }
+    }
 }

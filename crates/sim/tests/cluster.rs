@@ -206,6 +206,11 @@ fn damaged_members_repair_themselves() {
         "a copy that was damaged in transit was refused",
         "a member that had lost its data joined under a new ID",
         "a scrub found no damage",
+        "a member formed a cluster with --auto-join",
+        "a member voted until its copy was verified",
+        "a second voter confirmed a donor",
+        "another cluster responded at a member's address",
+        "a disk snapshot made damage to the WAL obsolete",
     ] {
         assert!(totals.reached.contains_key(path), "{path}: {:#?}", totals.reached);
     }
@@ -241,6 +246,10 @@ fn a_member_is_fit_again_after_the_commit_index_has_gone_back() {
 fn bugs_in_repair_are_caught() {
     use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};
     for bug in [ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum] {
+        catch_with(bug, 500, with_damage());
+    }
+    use InjectedBug::{DonorUnchecked, RoomIgnored, StopsBeforeCopy, TokenIgnored};
+    for bug in [StopsBeforeCopy, RoomIgnored, DonorUnchecked, TokenIgnored] {
         catch_with(bug, 500, with_damage());
     }
 }

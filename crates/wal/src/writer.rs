@@ -215,6 +215,17 @@ impl Wal {
         Ok(())
     }
 
+    /// Starts a new segment before the current one is full, and returns the first index that it is named for.
+    ///
+    /// # Errors
+    /// As [`Wal::append`].
+    pub fn start_segment(&mut self) -> Result<u64, WalError> {
+        self.check_not_poisoned()?;
+        let index = self.last_index + 1;
+        self.poison_on_error(|wal| wal.cut(index, None))?;
+        Ok(index)
+    }
+
     /// Unlocks the segments that a replay from `index` does not need, so that they can be purged.
     pub fn release_locks_to(&mut self, index: u64) {
         let first_above = self.segments.iter().position(|segment| segment.name.index >= index);

@@ -51,6 +51,10 @@ pub trait Disk: Send + Sync + 'static {
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// The bytes that can still be written to the file system of `path`.
+    fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Whether the file at `path` was created after the last write to `other`. False if that is unknown.
     fn is_created_after(&self, _path: &Path, _other: &Path) -> bool {
         false
@@ -115,6 +119,11 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Maps the first `len` bytes read-only. `len` may exceed the file's size, but the caller must not access those
     /// bytes until the file has grown to cover them: a real disk raises SIGBUS. Later writes are visible in the map.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>>;
+    /// The first page that the disk has failed to read for a map. The map shows zeros there, until the page is written.
+    /// Without [`crate::os::survive_read_errors`], such a failure ends the process.
+    fn unreadable_offset(&self) -> Option<u64> {
+        None
+    }
     /// The path it was opened under, for messages.
     fn path(&self) -> &Path;
 
@@ -171,4 +180,9 @@ pub trait Map: Send + Sync + 'static {
     /// Asks the kernel to prefetch a range that will be read soon. By default it faults in single pages, which suits
     /// random access.
     fn read_ahead(&self, bytes: Range<usize>);
+}
+
+/// Whether the disk itself has failed, as opposed to a lack of space or of permission.
+pub fn is_io_error(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }

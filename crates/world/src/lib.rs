@@ -13,7 +13,7 @@ pub mod recovery;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 
-pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode};
+pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode, is_io_error};
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod delalloc;
+mod read_errors;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -19,6 +20,7 @@ use crate::disk::copy_through_memory;
 use crate::{Clock, DirEntry, Disk, DiskFile, Map, OpenMode, Rng};
 
 pub use crate::deprecated::os::*;
+pub use read_errors::survive_read_errors;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +58,7 @@ impl Disk for OsDisk {
             settled: AtomicBool::new(false),
             has_flock: AtomicBool::new(false),
             has_ofd_lock: AtomicBool::new(false),
+            unreadable: Arc::default(),
         }))
     }
 
@@ -109,6 +112,11 @@ impl Disk for OsDisk {
         compare().unwrap_or(false)
     }
 
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
     fn page_size(&self) -> usize {
         rustix::param::page_size()
     }
@@ -122,6 +130,7 @@ struct OsFile {
     settled: AtomicBool,
     has_flock: AtomicBool,
     has_ofd_lock: AtomicBool,
+    unreadable: Arc<read_errors::Unreadable>,
 }
 
 /// Closing is not enough: a child that another thread has just forked shares the locks until it calls `exec`.
@@ -175,7 +184,15 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(buf, offset)
+        self.file.write_all_at(buf, offset)?;
+        if self.unreadable.offset().is_some() {
+            read_errors::restore(&self.unreadable, self.file.as_fd(), offset, buf.len())?;
+        }
+        Ok(())
+    }
+
+    fn unreadable_offset(&self) -> Option<u64> {
+        self.unreadable.offset()
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -286,6 +303,7 @@ impl DiskFile for OsFile {
         Ok(Arc::new(OsMap {
             address: address.cast(),
             len,
+            registration: read_errors::Registration::new(&self.unreadable, address as usize, len),
         }))
     }
 
@@ -297,6 +315,7 @@ impl DiskFile for OsFile {
 struct OsMap {
     address: *const u8,
     len: usize,
+    registration: Option<read_errors::Registration>,
 }
 
 // SAFETY: the mapping is read-only through this type and lives until drop; sharing an address between threads is sound.
@@ -335,6 +354,7 @@ impl Map for OsMap {
 
 impl Drop for OsMap {
     fn drop(&mut self) {
+        drop(self.registration.take());
         // SAFETY: exactly the range that `map` made, unmapped once; slices borrow from self and are gone by now.
         let result = unsafe { rustix::mm::munmap(self.address.cast_mut().cast(), self.len) };
         debug_assert!(result.is_ok());

@@ -424,6 +424,11 @@ impl Disk for SimDisk {
         }
     }
 
+    fn free_bytes(&self, _: &Path) -> io::Result<u64> {
+        let state = self.lock_state()?;
+        Ok(state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used)))
+    }
+
     fn page_size(&self) -> usize {
         self.state.lock().page_size
     }

@@ -75,6 +75,12 @@ pub fn remove(disk: &DynDisk, path: &Path) -> io::Result<()> {
     disk.sync_name(path)
 }
 
+/// The empty file that shows that the checksums at `path` were computed from a database file, and so include any damage
+/// that it already had. The member removes it once other members have the same hash.
+pub fn unverified_marker(path: &Path) -> PathBuf {
+    path.with_file_name("unverified")
+}
+
 fn unlink(disk: &DynDisk, path: &Path) -> io::Result<()> {
     if disk.exists(path)? { disk.remove_file(path) } else { Ok(()) }
 }
@@ -246,7 +252,14 @@ impl Journal {
 
     /// Replaces a file that could not be used.
     pub(super) fn rebuild(&mut self, rewrite: Rewrite, sums: &Sums, db: &Db) {
-        match remove(&self.disk, &self.options.path) {
+        // The marker comes first, and the removal syncs its name too.
+        let marked = if sums.table.len() == 0 {
+            Ok(())
+        } else {
+            let marker = unverified_marker(&self.options.path);
+            self.disk.open(&marker, OpenMode::CreateIfMissing(0o600)).map(drop)
+        };
+        match marked.and_then(|()| remove(&self.disk, &self.options.path)) {
             Ok(()) => self.replace(rewrite, sums, db),
             failed => self.note(failed),
         }

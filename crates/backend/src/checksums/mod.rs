@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::{BackendError, Bucket, ReadView, RevisionKey};
 
 pub(crate) use file::{Journal, Sums};
-pub use file::{Unusable, remove as remove_checksums};
+pub use file::{Unusable, remove as remove_checksums, unverified_marker};
 pub(crate) use startup::{Started, Startup};
 pub(crate) use table::{Entries, Entry, Position};
 

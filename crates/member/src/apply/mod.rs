@@ -346,8 +346,13 @@ impl Applier {
         let (index, term) = self.last;
         let due = index.0 - self.snapshot_at.0 > self.parts.snapshot_count
             || self.bytes_since_snapshot > self.parts.snapshot_bytes
-            || self.snapshot_forced;
-        if !due || index <= self.snapshot_at || index > self.parts.consistent_index {
+            || self.snapshot_forced
+            || (self.snapshot_at.0 + 1..=index.0).contains(&self.parts.progress.wanted_snapshot());
+        if !due
+            || self.parts.progress.holds_snapshots()
+            || index <= self.snapshot_at
+            || index > self.parts.consistent_index
+        {
             return;
         }
         self.snapshot_at = index;

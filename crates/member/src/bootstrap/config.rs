@@ -24,6 +24,9 @@ pub struct Config {
     /// this member's URLs with the advertised ones, which needs DNS.
     pub initial_cluster: Vec<(String, String)>,
     pub initial_cluster_token: String,
+    /// Changes the low half of each initial member's ID, so that a cluster which `--auto-join` forms differs from every
+    /// earlier one with the same flags. 0 gives etcd's IDs.
+    pub formation: u32,
     /// `--initial-cluster-state existing`.
     pub join_existing: bool,
     /// The `/members` response of a running member of `--initial-cluster`, if any responded. Used only while there is
@@ -97,6 +100,7 @@ impl Config {
             client_urls: vec![client_url.into()],
             initial_cluster: vec![(name.into(), peer_url.into())],
             initial_cluster_token: "etcd-cluster".into(),
+            formation: 0,
             join_existing: false,
             existing: None,
             auto_join: false,

@@ -96,7 +96,9 @@ fn holds_data(disk: &DynDisk, dir: &Path) -> Result<bool, OpenError> {
 
 /// This member's ID, the cluster ID and the initial members of a new cluster.
 fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
-    let members = initial_members(config)?;
+    let running = config.existing.as_ref();
+    let formation = running.and_then(|it| formation_of(config, it.cluster_id, it.members.iter().map(Member::id)));
+    let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
     let own = own_id(config, &members);
     if let Some(existing) = &config.existing {
         check_not_bootstrapped(existing, own)?;
@@ -126,6 +128,22 @@ pub fn derive_ids(config: &Config) -> Result<(MemberId, ClusterId), OpenError> {
     Ok((own_id(config, &members), cluster_id(&members)))
 }
 
+fn members_of_formation(config: &Config, formation: u32) -> Result<Vec<Member>, OpenError> {
+    initial_members(&Config {
+        formation,
+        ..config.clone()
+    })
+}
+
+/// The [`Config::formation`] with which these flags give this cluster ID, if any does. Unless it is 0, `ids` must
+/// include an initial member's.
+pub fn formation_of(config: &Config, cluster: ClusterId, ids: impl Iterator<Item = MemberId>) -> Option<u32> {
+    let derived = members_of_formation(config, 0).ok()?;
+    let differences = ids.flat_map(|id| derived.iter().map(move |member| id.0 ^ member.id));
+    let mut candidates = differences.filter_map(|difference| u32::try_from(difference).ok()).chain([0]);
+    candidates.find(|formation| members_of_formation(config, *formation).is_ok_and(|it| cluster_id(&it) == cluster))
+}
+
 pub(super) fn own_id(config: &Config, members: &[Member]) -> MemberId {
     let own = members.iter().find(|member| member.name == config.name);
     own.map_or(MemberId(0), Member::id)
@@ -152,7 +170,8 @@ pub(super) fn finish(
     if config.initial_cluster.is_empty() {
         return refuse(NO_INITIAL_CLUSTER);
     }
-    let members = initial_members(config)?;
+    let formation = formation_of(config, cluster, std::iter::once(member));
+    let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
     // It joined with the cluster's original flags, and stopped before it received an entry.
     if (config.auto_join || cluster_id(&members) == cluster) && members.iter().all(|initial| initial.id() != member) {
         return Ok(());

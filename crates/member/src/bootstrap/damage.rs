@@ -27,9 +27,23 @@ impl OpenError {
         self.evidence().map(|evidence| Quarantine::new(evidence, self))
     }
 
+    /// Whether the disk has failed to read a file.
+    pub(crate) fn is_read_error(&self) -> bool {
+        match self {
+            OpenError::Wal(WalError::Disk { call, source, .. })
+            | OpenError::Snap(SnapError::Disk { call, source, .. })
+            | OpenError::Backend(BackendError::Open(backend::OpenError::Disk { action: call, source, .. })) => {
+                *call == "read" && world::is_io_error(source)
+            }
+            _ => false,
+        }
+    }
+
     /// What is damaged, if the error shows that anything is.
     pub fn evidence(&self) -> Option<Evidence> {
         match self {
+            OpenError::Backend(_) if self.is_read_error() => Some(Evidence::Database),
+            _ if self.is_read_error() => Some(Evidence::Wal),
             OpenError::Wal(
                 WalError::Disk { .. }
                 | WalError::Poisoned { .. }

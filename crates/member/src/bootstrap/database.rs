@@ -34,12 +34,23 @@ pub(super) struct Database {
     pending: Batch,
 }
 
+/// What startup knows before it opens the database.
+pub(super) struct Preconditions {
+    pub had_wal: bool,
+    /// The page cache is known to equal the disk.
+    pub is_settled: bool,
+    pub is_quarantined: bool,
+}
+
 /// Opens the database and reads the WAL. Completes an interrupted snapshot install if the WAL records that snapshot.
-/// `is_settled`: the page cache is known to equal the disk.
 pub(super) fn open(
     disk: &DynDisk,
     config: &Config,
-    (had_wal, is_settled, is_quarantined): (bool, bool, bool),
+    Preconditions {
+        had_wal,
+        is_settled,
+        is_quarantined,
+    }: Preconditions,
     notes: &mut Vec<Note>,
 ) -> Result<(Database, wal_scan::WalScan), OpenError> {
     let mut file = file(disk, config);
@@ -234,6 +245,17 @@ impl Database {
             notes.push(Note::KeysWithoutLease(skipped));
         }
         Ok(opened)
+    }
+
+    /// An unreadable page reads as zeros. Checksums that were computed from the file would make those pass for data.
+    pub fn check_readable(&self, file: &DatabaseFile) -> Result<(), OpenError> {
+        match self.backend.read_error() {
+            Some(error) if self.backend.rebuilt_checksums().is_some() || !file.is_verified() => lost(
+                Evidence::Database,
+                format!("{}: {error}. Next step: {NEXT_STEP}", file.path().display()),
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Loads the auth store.

@@ -84,7 +84,8 @@ fn configured_members(config: &Config) -> Result<Vec<Member>, OpenError> {
 pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError> {
     let mut members = configured_members(config)?;
     for member in &mut members {
-        member.id = id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0;
+        member.id =
+            id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0 ^ u64::from(config.formation);
         if member.id == 0 {
             return refuse(format!(
                 "the peer URLs of {:?} result in member ID 0: use other URLs, or another --initial-cluster-token",

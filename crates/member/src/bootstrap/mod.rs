@@ -48,7 +48,7 @@ use world::recovery::{RecoveryPath, mark};
 pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
-pub use create::derive_ids;
+pub use create::{derive_ids, formation_of};
 pub use default_member::check_not_default_member;
 pub use first_contact::{FirstContact, Unconfirmed};
 pub use initial::ExistingCluster;
@@ -229,7 +229,12 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let had_wal = wal::exists(disk, &config.wal_dir())?;
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let is_settled = had_wal && clean_stop.is_proven();
-    let (mut database, scan) = database::open(disk, config, (had_wal, is_settled, quarantine.is_some()), &mut notes)?;
+    let preconditions = database::Preconditions {
+        had_wal,
+        is_settled,
+        is_quarantined: quarantine.is_some(),
+    };
+    let (mut database, scan) = database::open(disk, config, preconditions, &mut notes)?;
     clean_stop.withdraw()?;
     if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
         // New checksums will include the damage, so this must be durable before they are.
@@ -325,7 +330,9 @@ fn assemble(
         revoke_retry: config.request_timeout(),
     });
     let mut leases = LeaseWriter::new(lessor.clone());
-    let (store, mut writer) = database.open_store(config, &mut leases, &mut notes)?;
+    let opened = database.open_store(config, &mut leases, &mut notes);
+    database.check_readable(&recovered.file)?;
+    let (store, mut writer) = opened?;
     let unfinished_compaction = writer.resume_compaction();
     if unfinished_compaction.is_some() {
         mark(RecoveryPath::CompactionResumed);

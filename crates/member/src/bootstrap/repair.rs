@@ -25,11 +25,13 @@ pub struct Identity {
     pub peer_urls: Vec<String>,
 }
 
-/// The quarantine in which a member starts. That of a member without peers ends once its database passes all checks.
+/// The quarantine in which a member starts. That of a member without peers ends once its database passes all checks, and
+/// any member's request for its own replacement lapses.
 ///
 /// # Errors
 /// From the disk.
 pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Quarantine>> {
+    files.unmark_replacing()?;
     let found = member.backend.damage().map(|detail| Quarantine::new(Evidence::Database, detail));
     let Some(recorded) = files.quarantine()? else { return Ok(found) };
     match found {
@@ -99,35 +101,61 @@ pub fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> 
     })
 }
 
-/// Verifies the received database of `image`, moves the damaged one aside, and puts the received one in its place. The
-/// donor must have taken the image after this member stopped. `now` is the time since the Unix epoch.
+fn unusable<T>(image: &Incoming, reason: impl std::fmt::Display) -> Result<T, OpenError> {
+    refuse(format!(
+        "the copy of the database at index {} cannot be used: {reason}",
+        image.index().0
+    ))
+}
+
+/// Verifies the received database of `image`, moves the damaged one aside, and puts the received one in its place. `now`
+/// is the time since the Unix epoch.
 ///
 /// # Errors
 /// The image is invalid, or a disk operation failed. The repair can be repeated.
 pub fn install(
     disk: &DynDisk,
     config: &Config,
-    (image, received): (&Incoming, ReceivedDatabase),
+    (image, mut received): (&Incoming, ReceivedDatabase),
+    quarantine: &Quarantine,
+    now: Duration,
+) -> Result<(), OpenError> {
+    verify(disk, config, image, &mut received)?;
+    install_verified(disk, config, image, received, quarantine, now)
+}
+
+/// The first half of [`install`]. The member may still run.
+pub(crate) fn verify(
+    disk: &DynDisk,
+    config: &Config,
+    image: &Incoming,
+    received: &mut ReceivedDatabase,
+) -> Result<(), OpenError> {
+    image
+        .verify(&database::file(disk, config), received.sync()?)
+        .or_else(|error| unusable(image, error))
+}
+
+/// The second half. An image from before the member stopped is usable only if the WAL still has its last entry.
+pub(crate) fn install_verified(
+    disk: &DynDisk,
+    config: &Config,
+    image: &Incoming,
+    received: ReceivedDatabase,
     quarantine: &Quarantine,
     now: Duration,
 ) -> Result<(), OpenError> {
     let (file, files) = (database::file(disk, config), config.repair_files(disk));
     let (index, term) = (image.index().0, image.term().0);
-    let unusable = |reason: &dyn std::fmt::Display| {
-        refuse(format!("the copy of the database at index {index} cannot be used: {reason}"))
-    };
-    if let Err(error) = image.accept(&file, received) {
-        return unusable(&error);
-    }
     let scan = WalScan::read(disk, config, false)?;
     let start = (scan.snapshot.index(), scan.snapshot.term());
     let mut log = scan.open(disk, config)?;
     let positions = log.entries.iter().map(|entry| (entry.index(), entry.term()));
     let is_in_wal = positions.chain([start]).any(|position| position == (index, term));
     if !is_in_wal && index <= log.hard_state.commit() {
-        let _ = disk.remove_file(&file.received(index));
-        return unusable(&"it contradicts the committed entries of this member's WAL");
+        return unusable(image, "this member's WAL has committed that index, and does not have that entry");
     }
+    received.finish()?;
     let failed = config.disk_error();
     files.begin_repair(quarantine, now).map_err(failed)?;
     files.set_database_aside().map_err(failed)?;

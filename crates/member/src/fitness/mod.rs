@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use api::MemberId;
 
-pub use placement::{Transfer, TransferCause};
+pub use placement::{OUTAGE_ELECTIONS, Transfer, TransferCause};
 pub use report::Report;
 pub use verdict::{Cause, Outlook, Verdict};
 
@@ -254,9 +254,14 @@ impl Fitness {
         (self.is_retiring, self.report.can_lead) = (true, false);
     }
 
-    /// This member's data is damaged. That ends only with a restart.
+    /// This member's data is damaged.
     pub fn quarantine(&mut self) {
         (self.is_quarantined, self.report.is_quarantined, self.report.can_lead) = (true, true, false);
+    }
+
+    /// The damage no longer matters.
+    pub fn end_quarantine(&mut self) {
+        (self.is_quarantined, self.report.is_quarantined) = (false, false);
     }
 
     pub fn is_quarantined(&self) -> bool {

@@ -14,6 +14,9 @@ use crate::replicate::PeerStatus;
 const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 /// The backoff ends after this many of its intervals without a transfer.
 const BACKOFF_RESET_INTERVALS: u32 = 4;
+/// While no write commits, the usual interval would cost more than any transfer. It is then this many election timeouts,
+/// and twice as many after two transfers in a row.
+pub const OUTAGE_ELECTIONS: u32 = 5;
 /// For this many election timeouts after it has given up leadership, a member lets the others campaign first.
 const ABSTAIN_ELECTIONS: u32 = 10;
 
@@ -156,11 +159,13 @@ impl Placement {
     }
 
     /// Counts a transfer, unless the last one is too recent.
-    fn try_count(&mut self, cause: TransferCause, interval: Duration) -> bool {
+    fn try_count(&mut self, cause: TransferCause, interval: Duration, election: Duration) -> bool {
         let (age, backoff) = (Duration::from_micros(self.transfers.age_us), self.backoff(interval));
-        // While no write commits, the backoff would cost more than any transfer.
-        let is_outage = cause == TransferCause::CannotReplicate;
-        if age < if is_outage { backoff.min(interval) } else { backoff } {
+        let pause = match cause {
+            TransferCause::CannotReplicate => interval.min(OUTAGE_ELECTIONS * election * self.transfers.streak.min(2)),
+            _ => backoff,
+        };
+        if age < pause {
             return false;
         }
         let streak = if age >= BACKOFF_RESET_INTERVALS * backoff {
@@ -351,7 +356,9 @@ impl Fitness {
             None => self.due_transfer(seen)?,
         };
         let interval = self.settings.delays.transfer_interval;
-        if transfer.cause != TransferCause::Arbiter && !self.placement.try_count(transfer.cause, interval) {
+        if transfer.cause != TransferCause::Arbiter
+            && !self.placement.try_count(transfer.cause, interval, self.election)
+        {
             return None;
         }
         if transfer.is_forced {

@@ -16,7 +16,7 @@ const STEP_BYTES: usize = 1 << 20;
 pub enum Progress {
     More,
     Clean,
-    /// A disk operation failed, which proves nothing about the data.
+    /// A disk operation failed, which proves nothing about the data. Only a read that fails twice does.
     Unreadable(String),
     Damaged(Quarantine),
 }
@@ -43,6 +43,10 @@ pub struct Scrub {
 
 fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
     Progress::Damaged(Quarantine::new(evidence, detail))
+}
+
+fn is_read_error(error: &WalError) -> bool {
+    matches!(error, WalError::Disk { call: "read", source, .. } if world::is_io_error(source))
 }
 
 impl Scrub {
@@ -83,6 +87,13 @@ impl Scrub {
                 // A snapshot has replaced the entries meanwhile.
                 _ if tail.next_index() <= member.progress.recorded_snapshot() => Ok(database),
                 Ok(_) => Err(damaged(Evidence::Wal, format!("the WAL lacks entry {}", tail.next_index()))),
+                Err(error) if is_read_error(&error) => {
+                    let mut again = Tail::new(&self.disk, &self.wal_dir, tail.next_index());
+                    match again.read((applied.0, term.0), STEP_BYTES) {
+                        Err(again) if is_read_error(&again) => Err(damaged(Evidence::Wal, again)),
+                        _ => Err(Progress::Unreadable(error.to_string())),
+                    }
+                }
                 Err(error @ WalError::Disk { .. }) => Err(Progress::Unreadable(error.to_string())),
                 Err(error) => Err(damaged(Evidence::Wal, error)),
             },

@@ -152,17 +152,108 @@ impl Files {
         since().unwrap_or(Some(Duration::ZERO))
     }
 
+    fn replacing_path(&self) -> PathBuf {
+        self.member_dir.join("replacing")
+    }
+
+    /// Whether this member has asked for its own replacement. Only then may it return once its cluster has removed it.
+    pub(crate) fn is_replacing(&self) -> bool {
+        self.disk.exists(&self.replacing_path()).unwrap_or(false)
+    }
+
+    pub(crate) fn mark_replacing(&self) -> io::Result<()> {
+        self.create_dir(&self.member_dir)?;
+        self.disk.open(&self.replacing_path(), OpenMode::CreateIfMissing(0o600))?;
+        self.disk.sync_name(&self.replacing_path())
+    }
+
+    pub(crate) fn unmark_replacing(&self) -> io::Result<()> {
+        self.remove_if_exists(&self.replacing_path())
+    }
+
+    fn unverified_path(&self) -> PathBuf {
+        backend::unverified_marker(&self.member_dir.join("checksums"))
+    }
+
+    /// See [`crate::lifecycle::Status::is_verified`].
+    pub fn is_verified(&self) -> bool {
+        !self.disk.exists(&self.unverified_path()).unwrap_or(true)
+    }
+
+    /// Call it when a majority has this member's hash.
+    pub fn mark_verified(&self) -> io::Result<()> {
+        self.remove_if_exists(&self.unverified_path())
+    }
+
+    fn snap_dir(&self) -> PathBuf {
+        self.member_dir.join("snap")
+    }
+
+    /// The WAL and the database can each be on a file system of their own, which a rename cannot leave.
+    fn aside_dirs(&self) -> [PathBuf; 3] {
+        [self.wal_dir.join(ASIDE), self.snap_dir().join(ASIDE), self.aside_dir()]
+    }
+
+    /// The size of a file, or of the files in a directory; 0 if that cannot be read.
+    pub(crate) fn file_bytes(&self, path: &Path) -> u64 {
+        match self.disk.list(path) {
+            Ok(entries) => entries.iter().map(|entry| self.file_bytes(&path.join(&entry.name))).sum(),
+            Err(_) => self.disk.open(path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0),
+        }
+    }
+
+    /// What [`Files::delete_earlier_files`] would free beside the database.
+    pub(crate) fn reclaimable_bytes(&self) -> u64 {
+        if !self.disk.exists(&self.repaired_path()).unwrap_or(false) {
+            return 0;
+        }
+        self.file_bytes(&self.aside_dir()) + self.file_bytes(&self.snap_dir().join(ASIDE))
+    }
+
+    /// Deletes the files of an earlier, completed repair, but not its record.
+    pub(crate) fn delete_earlier_files(&self) -> io::Result<()> {
+        let repaired = self.repaired_path();
+        if !self.disk.exists(&repaired)? {
+            return Ok(());
+        }
+        for dir in self.aside_dirs() {
+            if self.disk.exists(&dir)? {
+                let paths = self.disk.list(&dir)?.into_iter().map(|entry| dir.join(entry.name));
+                paths.filter(|path| *path != repaired).try_for_each(|path| self.remove(&path))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Moves the database and its checksums aside.
     pub(crate) fn set_database_aside(&self) -> io::Result<()> {
         self.make_room()?;
         self.move_aside(&self.member_dir.join("checksums"), &self.aside_dir())?;
-        self.move_aside(&self.member_dir.join("snap/db"), &self.aside_dir())
+        let database = self.snap_dir().join("db");
+        match self.move_aside(&database, &self.aside_dir()) {
+            Err(error) if is_other_mount(&error) => self.move_aside(&database, &self.snap_dir().join(ASIDE)),
+            moved => moved,
+        }
+    }
+
+    fn set_snap_dir_aside(&self) -> io::Result<()> {
+        let snap_dir = self.snap_dir();
+        match self.move_aside(&snap_dir, &self.aside_dir()) {
+            Err(error) if is_other_mount(&error) => {
+                let files = self.disk.list(&snap_dir)?.into_iter().filter(|entry| !entry.is_dir);
+                files
+                    .map(|entry| snap_dir.join(entry.name))
+                    .try_for_each(|path| self.move_aside(&path, &snap_dir.join(ASIDE)))
+            }
+            moved => moved,
+        }
     }
 
     /// Moves all data aside, after the cluster has replaced this member, and ends the quarantine.
     pub fn set_everything_aside(&self, quarantine: &Quarantine, now: Duration) -> io::Result<()> {
         // Keeps a part of the WAL from being taken for the whole.
         self.begin_repair(quarantine, now)?;
+        self.unmark_replacing()?;
         self.make_room()?;
         if self.disk.exists(&self.wal_dir)? {
             // It may be another file system, and may hold other files.
@@ -172,9 +263,10 @@ impl Files {
                 }
             }
         }
-        for name in ["checksums", "backup.json", "snap"] {
+        for name in ["checksums", "backup.json"] {
             self.move_aside(&self.member_dir.join(name), &self.aside_dir())?;
         }
+        self.set_snap_dir_aside()?;
         self.finish_repair()
     }
 
@@ -184,20 +276,9 @@ impl Files {
 
     /// Deletes the files of an earlier, completed repair. Its record goes last.
     fn make_room(&self) -> io::Result<()> {
-        let (aside, repaired) = (self.aside_dir(), self.repaired_path());
-        if self.disk.exists(&repaired)? {
-            let segments = self.wal_dir.join(ASIDE);
-            if self.disk.exists(&segments)? {
-                self.disk.remove_dir_all(&segments)?;
-                self.disk.sync_dir(&self.wal_dir)?;
-            }
-            for entry in self.disk.list(&aside)?.iter().filter(|entry| aside.join(&entry.name) != repaired) {
-                self.remove(&aside.join(&entry.name))?;
-            }
-            self.disk.sync_dir(&aside)?;
-            self.remove(&repaired)?;
-        }
-        self.create_dir(&aside)
+        self.delete_earlier_files()?;
+        self.remove_if_exists(&self.repaired_path())?;
+        self.create_dir(&self.aside_dir())
     }
 
     /// The WAL directory can outlive the record of an earlier repair, and still hold its segments.
@@ -238,6 +319,15 @@ impl Files {
         self.disk.remove_file(path).or_else(|_| self.disk.remove_dir_all(path))?;
         self.disk.sync_name(path)
     }
+
+    fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
+        if self.disk.exists(path)? { self.remove(path) } else { Ok(()) }
+    }
+}
+
+/// Whether a rename has failed because its source is on another file system, or is a mount point.
+fn is_other_mount(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::CrossesDevices | io::ErrorKind::ResourceBusy)
 }
 
 #[cfg(test)]

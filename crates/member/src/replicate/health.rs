@@ -36,6 +36,11 @@ impl Replicator {
         });
     }
 
+    /// Reverses [`super::Input::Quarantine`].
+    pub fn end_quarantine(&mut self) {
+        self.with_fitness(Fitness::end_quarantine);
+    }
+
     pub(super) fn fitness(&self) -> Option<&Fitness> {
         self.health.as_ref().map(|health| &health.fitness)
     }

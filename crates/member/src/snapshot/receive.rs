@@ -114,7 +114,7 @@ impl Incoming {
         self.verify(file, &snap::find_database(&file.disk, &file.snap_dir, self.index().0)?)
     }
 
-    fn verify(&self, file: &DatabaseFile, path: &Path) -> Result<(), ReceiveError> {
+    pub(crate) fn verify(&self, file: &DatabaseFile, path: &Path) -> Result<(), ReceiveError> {
         let options = backend::Options {
             read_only: true,
             verify: self.digest.is_none(),

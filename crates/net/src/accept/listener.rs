@@ -3,15 +3,18 @@
 //! As in Go, a wildcard address is dual-stack, the backlog is the kernel's maximum, and TCP keepalive detects dead
 //! peers.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use compat::url::{Url, split_host_port};
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 
 /// The kernel caps this at `net.core.somaxconn`.
@@ -22,7 +25,10 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEP_ALIVE_PROBES: u32 = 9;
 
 /// A listening socket that is not yet registered with a runtime.
-pub struct Listener(Kind);
+pub struct Listener(Kind, Returned);
+
+/// Connections that one handle has accepted and not read. The next handle that accepts gets them first.
+type Returned = Arc<Mutex<VecDeque<Accepted>>>;
 
 enum Kind {
     Tcp(TcpListener),
@@ -74,7 +80,7 @@ impl Listener {
             bind(at, at.ip().is_unspecified(), reuse_port)
         });
         let listener = listening.map_err(|error| compat::errno::listen("tcp", address, &error))?;
-        Ok(Listener(Kind::Tcp(listener)))
+        Ok(Listener(Kind::Tcp(listener), Returned::default()))
     }
 
     fn unix(path: &Path) -> io::Result<Listener> {
@@ -82,7 +88,7 @@ impl Listener {
         let listener = UnixListener::bind(path)?;
         listener.set_nonblocking(true)?;
         let _file = Some(SocketFile::at(path)?);
-        Ok(Listener(Kind::Unix { listener, _file }))
+        Ok(Listener(Kind::Unix { listener, _file }, Returned::default()))
     }
 
     /// Another handle to the socket, which stays open when that one is dropped.
@@ -90,13 +96,22 @@ impl Listener {
     /// # Errors
     /// The process has no free file descriptor.
     pub fn try_clone(&self) -> io::Result<Listener> {
-        Ok(Listener(match &self.0 {
+        let kind = match &self.0 {
             Kind::Tcp(listener) => Kind::Tcp(listener.try_clone()?),
             Kind::Unix { listener, .. } => Kind::Unix {
                 listener: listener.try_clone()?,
                 _file: None,
             },
-        }))
+        };
+        Ok(Listener(kind, self.1.clone()))
+    }
+
+    pub(super) fn put_back(&self, socket: Accepted) {
+        self.1.lock().push_back(socket);
+    }
+
+    pub(super) fn take_returned(&self) -> VecDeque<Accepted> {
+        std::mem::take(&mut self.1.lock())
     }
 
     /// `None` for a Unix socket.

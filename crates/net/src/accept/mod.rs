@@ -49,6 +49,7 @@ pub async fn accept(
     mut stop: watch::Receiver<bool>,
     dispatch: impl Fn(Incoming),
 ) {
+    let mut returned = listener.take_returned();
     let listener = match listener.register() {
         Ok(listener) => listener,
         Err(error) => log::fatal("failed to wait for connections", &[error_field(&error)]),
@@ -56,7 +57,10 @@ pub async fn accept(
     let mut backoff = Duration::ZERO;
     loop {
         let incoming = async {
-            let socket = listener.accept().await?;
+            let socket = match returned.pop_front() {
+                Some(socket) => socket,
+                None => listener.accept().await?,
+            };
             let slot = limiter.take().await;
             Ok::<_, io::Error>(Incoming { socket, slot })
         };
@@ -122,6 +126,11 @@ impl Incoming {
         let mut head = [0; 4096];
         let peeked = recv(socket, &mut head, RecvFlags::PEEK | RecvFlags::DONTWAIT).map_or(0, |(count, _)| count);
         head[..peeked].windows(mark.len()).any(|part| part == mark.as_bytes())
+    }
+
+    /// Leaves the connection to the next [`accept`] of this socket, as if it had stayed in the backlog.
+    pub fn put_back(self, listener: &Listener) {
+        listener.put_back(self.socket);
     }
 
     /// Completes when the connection must close to free its slot. Do not begin a handshake after that.

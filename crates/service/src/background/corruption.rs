@@ -9,7 +9,7 @@ use api::{MemberId, Status};
 use member::cluster::Cluster;
 use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
 use member::propose::Body;
-use member::repair::{Evidence, Quarantine};
+use member::repair::{Evidence, Files, Quarantine};
 use prost::Message;
 use telemetry::log::{self, error_field, field};
 use tokio::task::JoinSet;
@@ -124,7 +124,7 @@ pub async fn monitor(node: Arc<Node>, kind: Kind, interval: Duration) {
 }
 
 /// Quarantines this member if a majority agrees on another hash.
-pub async fn monitor_own_hash(node: Arc<Node>, interval: Duration) {
+pub async fn monitor_own_hash(node: Arc<Node>, files: Files, interval: Duration) {
     let check_own = async |check: &mut CorruptionCheck| {
         // A check that fails has no verdict, and the next compaction brings another.
         let Ok((_, Some(mismatch))) = compare(&node, check, false).await else {
@@ -137,7 +137,10 @@ pub async fn monitor_own_hash(node: Arc<Node>, interval: Duration) {
     };
     let after_rebuild = async {
         // Checksums that were computed from the file include any damage that it already had.
-        if node.backend().rebuilt_checksums().is_none() || node.store().revision() <= 1 {
+        let marker = files.clone();
+        let is_verified = tokio::task::spawn_blocking(move || marker.is_verified()).await.unwrap_or(false);
+        // Without room for the marker, the checksums are only in memory.
+        if is_verified && node.backend().rebuilt_checksums().is_none() || node.store().revision() <= 1 {
             return;
         }
         while node.progress().current_at().is_none() {
@@ -147,6 +150,12 @@ pub async fn monitor_own_hash(node: Arc<Node>, interval: Duration) {
         while !check.has_verdict() {
             let started = Instant::now();
             check_own(&mut check).await;
+            if check.has_verdict() && !node.notice_damage() {
+                let files = files.clone();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files.mark_verified()).await {
+                    log::warn("failed to record that the hashes agree", &[error_field(&error)]);
+                }
+            }
             // Each attempt makes all members read their whole databases.
             pause = pause.max(5 * started.elapsed()).saturating_mul(2);
             tokio::time::sleep(pause).await;

@@ -7,21 +7,21 @@ pub mod corruption;
 pub(crate) mod files;
 mod memory;
 mod nospace;
-mod promotion;
-pub(crate) mod repair;
 mod resources;
 mod stall;
 pub mod versions;
 
 use std::sync::Arc;
 
+use config::Feature;
 use config::startup::Prepared;
 use member::maintenance::corruption::Kind;
+use member::repair::Files;
 
 use crate::node::{self, Node};
 
 /// Spawns all tasks. They run until the member stops.
-pub fn start(node: &Arc<Node>, prepared: &Prepared) {
+pub fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &Files) {
     let config = &prepared.config;
     tokio::spawn(node::monitor_leader_loss(node.clone(), config.election()));
     tokio::spawn(memory::trim_periodically(node.clone()));
@@ -39,16 +39,15 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared) {
     if !interval.is_zero() {
         tokio::spawn(corruption::monitor(node.clone(), Kind::Full, interval));
     }
-    // It costs one request per member and compaction, so it runs unless it is turned off.
-    let explicit = config.feature_gates.explicit_value("CompactHashCheck");
-    if explicit != Some(false) {
+    if config.feature_gates.is_enabled(Feature::CompactHashCheck) {
         let kind = Kind::Compaction {
-            forced: explicit.is_some(),
+            forced: config.feature_gates.explicit_value(Feature::CompactHashCheck.name()).is_some(),
         };
         tokio::spawn(corruption::monitor(node.clone(), kind, config.compact_hash_check_time.to_std()));
-        tokio::spawn(corruption::monitor_own_hash(node.clone(), config.compact_hash_check_time.to_std()));
-    }
-    if config.auto_join && !config.standby {
-        tokio::spawn(promotion::request_when_stable(node.clone()));
+        tokio::spawn(corruption::monitor_own_hash(
+            node.clone(),
+            repair_files.clone(),
+            config.compact_hash_check_time.to_std(),
+        ));
     }
 }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route};
+use member::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
 use prost::{Message, Name};
 
 use crate::auth::Caller;
@@ -56,6 +57,7 @@ impl Services {
     /// Handles a unary call. The reply is ready immediately if the handler does not have to wait.
     fn handle_unary(&self, index: usize, caller: Caller, message: Bytes) -> Reply {
         let entry = &METHODS[index];
+        // Only a stall gives the redirector a reason to send a call elsewhere.
         if !self.node.is_stalled() {
             return self.serve_unary(entry, caller, message);
         }
@@ -93,8 +95,7 @@ impl Services {
         let (services, method) = (self.clone(), entry.method);
         // A watch may be moved instead, which its handler decides.
         let ends_without_leader = caller.needs_leader() && method != Method::Watch;
-        // A client cannot resume a RangeStream on another member, so it continues during the drain.
-        let must_finish = entry.method == Method::RangeStream;
+        let must_finish = Rules::of(method).recovery == Recovery::MustFinish;
         Box::pin(async move {
             let node = &services.node;
             if node.is_stalled() && !must_finish {
@@ -125,11 +126,11 @@ impl Services {
             Some(Err(_)) => return Err(Error::InvalidClientAPIVersion.into()),
         };
         self.node.metrics().client_request(version, entry.shape.streaming());
-        if self.node.cluster().is_local_learner() && !is_allowed_on_learner(entry.method, message) {
-            return Err(Error::NotSupportedForLearner.into());
-        }
-        if uses_keys(entry.method) {
-            self.node.check_trusted()?;
+        match treatment(&self.node, entry.method, message) {
+            Treatment::Refuse(Refusal::Learner) => return Err(Error::NotSupportedForLearner.into()),
+            Treatment::Refuse(Refusal::Distrusted) => return Err(self.node.distrust_error()),
+            // The listener has held the connection, and the redirector has had its turn.
+            Treatment::Serve | Treatment::Hold | Treatment::Redirect => {}
         }
         if caller.needs_leader() && !self.node.progress().expects_leader() {
             return Err(Error::NoLeader.into());
@@ -138,13 +139,23 @@ impl Services {
     }
 }
 
-/// Whether a method's response depends on the stored keys.
-fn uses_keys(method: Method) -> bool {
-    use Method::{Campaign, DeleteRange, Leader, Lock, Observe, Proclaim, Put, Range, RangeStream, Txn, Watch};
-    matches!(
-        method,
-        Range | RangeStream | Put | DeleteRange | Txn | Watch | Lock | Campaign | Proclaim | Leader | Observe
-    )
+/// `message` is `None` for a stream.
+fn treatment(node: &Node, method: Method, message: Option<&Bytes>) -> Treatment {
+    let is_serializable = || message.is_some_and(|message| is_serializable(method, message));
+    policy::treatment(node.condition(), node.cluster().is_local_learner(), method, is_serializable)
+}
+
+/// A malformed request counts as serializable, so that it reaches its handler, which reports the error.
+fn is_serializable(method: Method, message: &Bytes) -> bool {
+    use api::pb::etcdserverpb as pb;
+    let asks_for_quorum = match method {
+        Method::Txn => api::nested::check_depth(message)
+            .and_then(|()| decode::<pb::TxnRequest>(message.clone()))
+            .map(|request| !kv::is_serializable(&request)),
+        Method::MemberList => decode::<pb::MemberListRequest>(message.clone()).map(|request| request.linearizable),
+        _ => decode::<pb::RangeRequest>(message.clone()).map(|request| !request.serializable),
+    };
+    !asks_for_quorum.unwrap_or(false)
 }
 
 impl http2::Service for Services {
@@ -322,21 +333,6 @@ async fn serve_stream(
         Method::HealthWatch => health::watch(&node, requests, responses).await,
         Method::Observe => election::observe(InternalClient { node, caller }, requests, responses).await,
         _ => Err(Status::new(Code::Internal, "a unary method was called as a streaming one")),
-    }
-}
-
-/// A learner may lag far behind, so it serves only methods that do not need current data.
-fn is_allowed_on_learner(method: Method, message: Option<&Bytes>) -> bool {
-    match method {
-        Method::Status | Method::Snapshot | Method::BackupStatus | Method::BackupSnapshot => true,
-        Method::Report | Method::Traffic | Method::Space | Method::Quotas | Method::Metrics => true,
-        Method::HealthCheck | Method::HealthList | Method::HealthWatch => true,
-        // A malformed request passes, so that the handler reports the decoding error.
-        Method::Range => {
-            let request = message.and_then(|message| api::pb::etcdserverpb::RangeRequest::decode(message.clone()).ok());
-            request.is_none_or(|request| request.serializable)
-        }
-        _ => false,
     }
 }
 

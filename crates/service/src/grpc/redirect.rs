@@ -2,42 +2,25 @@
 
 use std::time::Duration;
 
-use api::pb::etcdserverpb as pb;
 use api::{Error, Status};
 use bytes::Bytes;
 use member::fitness::Cause;
+use member::lifecycle::policy::{Recovery, Refusal, Rules, Treatment};
 
-use super::{Method, decode, kv};
+use super::{Method, treatment};
 use crate::auth::Caller;
 use crate::node::{Node, Redirectable};
-
-/// Whether a call is worth sending elsewhere. All others work without a quorum, or concern this very member. A malformed
-/// request stays too, so that its handler reports it.
-fn needs_quorum(method: Method, message: &Bytes) -> bool {
-    match method {
-        Method::Status | Method::Snapshot | Method::Hash | Method::HashKv | Method::Defragment => false,
-        Method::MoveLeader | Method::BackupStatus | Method::BackupSnapshot => false,
-        Method::Report | Method::Traffic | Method::Space | Method::Quotas | Method::Metrics => false,
-        Method::HealthCheck | Method::HealthList | Method::HealthWatch => false,
-        Method::Range | Method::RangeStream => {
-            decode::<pb::RangeRequest>(message.clone()).is_ok_and(|request| !request.serializable)
-        }
-        Method::Txn => api::nested::check_depth(message)
-            .and_then(|()| decode::<pb::TxnRequest>(message.clone()))
-            .is_ok_and(|request| !kv::is_serializable(&request)),
-        Method::MemberList => {
-            decode::<pb::MemberListRequest>(message.clone()).is_ok_and(|request| request.linearizable)
-        }
-        _ => true,
-    }
-}
 
 /// Runs before the handler of a call whose request has arrived.
 ///
 /// # Errors
 /// The client must retry the call on another member.
 pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message: &Bytes) -> Result<(), Status> {
-    if needs_quorum(method, message) {
+    // Another member would also serve the call that this one must refuse.
+    if matches!(
+        treatment(node, method, Some(message)),
+        Treatment::Redirect | Treatment::Refuse(Refusal::Distrusted)
+    ) {
         return node.admit(Redirectable { caller, method, message }).await;
     }
     node.admit_local(caller);
@@ -60,7 +43,7 @@ fn stream(caller: &Caller, method: Method) -> Redirectable<'_> {
 
 /// As [`admit`], for a new stream.
 pub(super) async fn admit_stream(node: &Node, caller: &Caller, method: Method) -> Result<(), Status> {
-    if matches!(method, Method::Watch | Method::LeaseKeepAlive) && caller.reopens_streams() {
+    if Rules::of(method).recovery == Recovery::Resume && caller.reopens_streams() {
         return node.admit(stream(caller, method)).await;
     }
     node.admit_local(caller);

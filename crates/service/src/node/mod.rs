@@ -6,6 +6,7 @@
 mod audit;
 mod callers;
 mod committer;
+mod condition;
 mod diagnostics;
 mod leadership;
 mod learners;
@@ -26,7 +27,7 @@ use api::pb::quorate::BackupStatusResponse;
 use api::{ClusterId, MemberId, Status};
 use backend::{Bucket, schema};
 use bytes::Bytes;
-use config::Config;
+use config::{Config, Feature};
 use member::admission::gate::WriteGate;
 use member::driver::ApplyCommand;
 use member::handles::Handles;
@@ -53,7 +54,6 @@ pub(crate) use leadership::monitor_leader_loss;
 use learners::LearnerLimit;
 pub(crate) use members::to_pb;
 use propose::Proposals;
-use quarantine::Quarantined;
 pub(crate) use quotas::excess_action;
 use read::Reads;
 use redirects::Redirects;
@@ -89,7 +89,7 @@ impl Limits {
             watch_progress_interval: config.watch_progress_interval(),
             election: config.election(),
             strict_reconfig: config.strict_reconfig_check,
-            lease_revokes_first: config.feature_gates.is_on("PriorityRequest"),
+            lease_revokes_first: config.feature_gates.is_enabled(Feature::PriorityRequest),
             warning_unary: config.warning_unary_request_duration.to_std(),
             warning_apply: config.warning_apply_duration.to_std(),
         }
@@ -131,10 +131,11 @@ pub struct Node {
     tracer: OnceLock<Tracer>,
     backup: OnceLock<Box<dyn BackupControl>>,
 
+    condition: condition::Condition,
     leadership: Leadership,
     learner_limit: LearnerLimit,
     proposals: Proposals,
-    quarantined: Quarantined,
+    quarantine: watch::Sender<Option<member::repair::Quarantine>>,
     reads: Reads,
     redirects: Redirects,
     /// The feature gate `EarlyCommit`.
@@ -212,6 +213,7 @@ impl Node {
             transport: RwLock::default(),
             tracer: OnceLock::new(),
             backup: OnceLock::new(),
+            condition: condition::Condition::default(),
             leadership: Leadership::default(),
             learner_limit: LearnerLimit {
                 local: config.max_learners as usize,
@@ -219,10 +221,10 @@ impl Node {
                 adding: tokio::sync::Mutex::default(),
             },
             proposals: Proposals::default(),
-            quarantined: Quarantined::default(),
+            quarantine: watch::Sender::default(),
             reads: Reads::default(),
-            commits_early: config.feature_gates.is_on("EarlyCommit"),
-            redirects: Redirects::new(config.feature_gates.is_on("StepAside"), config.request_timeout()),
+            commits_early: config.feature_gates.is_enabled(Feature::EarlyCommit),
+            redirects: Redirects::new(config.feature_gates.is_enabled(Feature::StepAside), config.request_timeout()),
             compactions: watch::Sender::default(),
             removed: Notify::new(),
             leaving: watch::Sender::default(),

@@ -1,40 +1,28 @@
-//! Whether this member is quarantined, and what that means for requests. `background::repair` acts on it.
-
-use std::sync::atomic::{AtomicBool, Ordering};
+//! Whether this member is quarantined, and what that means for requests. `member::lifecycle` acts on it.
 
 use api::pb::etcdserverpb::compare::CompareTarget;
 use api::pb::etcdserverpb::request_op::Request as Operation;
 use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
 use api::{Code, Status};
+use member::lifecycle::Health;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;
 use member::request::Request;
 use telemetry::log::{self, field};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::{Node, store_error};
 use crate::queues::RaftCommand;
 
-#[derive(Default)]
-pub(super) struct Quarantined {
-    state: watch::Sender<Option<Quarantine>>,
-    /// These repeat `state` for the request path.
-    is_set: AtomicBool,
-    is_distrusted: AtomicBool,
-    restart: Notify,
-}
-
 impl Node {
     /// Quarantines this member, unless it already is for as strong a reason.
     pub(crate) fn quarantine(&self, found: Quarantine) {
-        let quarantined = &self.quarantined;
-        let is_new = quarantined.state.send_if_modified(|state| {
+        let is_new = self.quarantine.send_if_modified(|state| {
             let all = Some(state.clone().map_or_else(|| found.clone(), |known| known.with(found.clone())));
             std::mem::replace(state, all) != *state
         });
+        self.refresh_health();
         if is_new {
-            quarantined.is_set.store(true, Ordering::Release);
-            quarantined.is_distrusted.fetch_or(found.is_distrusted, Ordering::AcqRel);
             self.metrics.quarantined.with(&[found.evidence.name()]).set(1);
             self.record_event(recorder::EventKind::Quarantined, found.evidence.name());
             let id = field("local-member-id", self.member_id().to_string());
@@ -49,11 +37,27 @@ impl Node {
         if let Some(detail) = self.backend().damage() {
             self.quarantine(Quarantine::new(Evidence::Database, detail));
         }
-        self.quarantined.is_set.load(Ordering::Acquire)
+        self.condition().is_quarantined()
+    }
+
+    /// A disk snapshot has made the damage to the WAL obsolete. `recorded` is any other reason for the quarantine.
+    pub(crate) fn end_wal_quarantine(&self, recorded: Option<Quarantine>) {
+        self.quarantine.send_modify(|state| {
+            *state = recorded
+                .into_iter()
+                .chain(state.as_ref().and_then(Quarantine::lasting))
+                .reduce(Quarantine::with);
+            if state.is_none() {
+                // Under the lock, so that it cannot overtake the input of a later finding.
+                self.raft.send(RaftCommand::EndQuarantine);
+            }
+        });
+        self.metrics.quarantined.with(&[Evidence::Wal.name()]).set(0);
+        self.refresh_health();
     }
 
     pub(crate) fn watch_quarantine(&self) -> watch::Receiver<Option<Quarantine>> {
-        self.quarantined.state.subscribe()
+        self.quarantine.subscribe()
     }
 
     /// Whether a client can do better at another member.
@@ -88,10 +92,14 @@ impl Node {
 
     /// With checksums as the evidence, each read is still verified. With a hash, none can be.
     pub(crate) fn check_trusted(&self) -> Result<(), Status> {
-        if self.quarantined.is_distrusted.load(Ordering::Acquire) {
-            return Err(self.damage_error("its data differs from that of the other members, or cannot be verified"));
+        if self.condition().health == Health::Distrusted {
+            return Err(self.distrust_error());
         }
         Ok(())
+    }
+
+    pub(crate) fn distrust_error(&self) -> Status {
+        self.damage_error("its data differs from that of the other members, or cannot be verified")
     }
 
     /// Refuses a write that this member could not apply.
@@ -110,7 +118,7 @@ impl Node {
             _ => false,
         };
         // A member without peers could never get past such an entry, so it does not wait for known damage.
-        let is_due = self.quarantined.is_set.load(Ordering::Acquire) || depends_on_pair && !self.has_other_voters();
+        let is_due = self.condition().is_quarantined() || depends_on_pair && !self.has_other_voters();
         let checked = match request {
             _ if !is_due => Ok(()),
             Request::Put(put) => self.store().check_put_inputs(put),
@@ -127,15 +135,5 @@ impl Node {
     ) -> Result<T, Status> {
         self.check_trusted()?;
         verify().map_err(|error| self.read_error(error.into()))
-    }
-
-    /// Makes the member stop and open its data directory again.
-    pub(crate) fn restart(&self) {
-        self.quarantined.restart.notify_one();
-    }
-
-    /// Completes after [`Node::restart`]. For one waiter.
-    pub(crate) async fn restart_requested(&self) {
-        self.quarantined.restart.notified().await;
     }
 }

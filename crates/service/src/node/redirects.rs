@@ -12,6 +12,7 @@ use gateway::Peer;
 use http2::BoxFuture;
 use member::fitness::redirect::{self, Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
+use member::lifecycle::policy::{Recovery, Rules};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -89,16 +90,12 @@ pub(crate) struct Redirectable<'a> {
 }
 
 impl Redirectable<'_> {
-    fn is_stream(&self) -> bool {
-        matches!(self.method, Method::Watch | Method::LeaseKeepAlive)
-    }
-
     fn retries(&self) -> Retries {
         if is_own_client(self.caller) {
             Retries::Many
         } else if !is_grpc_go(self.caller) || self.message.len() > MAX_RETRIED_BYTES {
             Retries::Never
-        } else if self.is_stream() || self.method == Method::Range {
+        } else if matches!(Rules::of(self.method).recovery, Recovery::Repeat | Recovery::Resume) {
             Retries::Many
         } else {
             Retries::Once
@@ -131,6 +128,7 @@ impl Node {
     }
 
     pub(crate) fn set_verdict(&self, verdict: Verdict) {
+        self.refresh_health();
         let redirects = &self.redirects;
         if !redirects.is_enabled {
             return;

@@ -5,14 +5,12 @@ use std::time::Duration;
 use api::ClusterId;
 use api::pb::raftpb;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http::{HeaderName, HeaderValue, StatusCode};
-use member::cluster::Member;
-use member::repair::PeerState;
+use member::bootstrap::ExistingCluster;
 use net::fetch::{Call, CallError};
 use prost::Message;
 
-use super::calls::{PROTOBUF, Peers, RemoteCluster, cluster_header};
+use super::calls::{PROTOBUF, Peers, cluster_header};
 use super::secret::{self, SECRET};
 
 pub const REPAIR_PATH: &str = "/members/repair";
@@ -21,9 +19,9 @@ pub const JOIN_PATH: &str = "/members/join";
 pub const PROMOTE_PATH: &str = "/members/join/promote";
 /// In each response of a process that waits to join. The value identifies the process.
 pub const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
-/// In those responses too, if the process has no data.
+/// In those responses of an earlier release, if the process has no data.
 pub const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
-/// In the response to `/members`; see [`RemoteCluster::is_restored`].
+/// In the response to `/members`; see [`ExistingCluster::is_restored`].
 pub const RESTORED: HeaderName = HeaderName::from_static("quorate-restored");
 
 /// A request about one member of the cluster.
@@ -62,9 +60,12 @@ pub struct JoinRequest {
     /// The value of [`APPLICANT`] at those URLs.
     #[prost(string, tag = "3")]
     pub applicant: String,
-    /// A running member asks whether it would be admitted. Nothing changes.
+    /// Asks only whether it would be admitted. Nothing changes.
     #[prost(bool, tag = "4")]
     pub is_trial: bool,
+    /// The applicant has compared its token and its list with the cluster's. Earlier releases do not.
+    #[prost(bool, tag = "5")]
+    pub has_checked_cluster: bool,
 }
 
 impl Peers {
@@ -77,7 +78,8 @@ impl Peers {
     pub(crate) async fn post_healing(
         &self,
         url: &str,
-        (cluster, path): (ClusterId, &str),
+        cluster: ClusterId,
+        path: &str,
         request: &impl Message,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
@@ -98,17 +100,17 @@ impl Peers {
     /// leader's response.
     pub(crate) async fn ask_to_join(
         &self,
-        (cluster, members): (ClusterId, &[Member]),
+        cluster: &ExistingCluster,
         request: &JoinRequest,
         timeout: Duration,
     ) -> Result<Bytes, String> {
-        let voters = members.iter().filter(|member| !member.is_learner);
+        let voters = cluster.members.iter().filter(|member| !member.is_learner);
         let urls = voters
             .flat_map(|member| &member.peer_urls)
             .filter(|url| !request.peer_urls.contains(url));
         let mut reasons = Vec::new();
         for url in urls.cloned().collect::<Vec<_>>() {
-            match self.post_healing(&url, (cluster, JOIN_PATH), request, timeout).await {
+            match self.post_healing(&url, cluster.cluster_id, JOIN_PATH, request, timeout).await {
                 Ok(response) => return Ok(response),
                 Err(error) => reasons.push(error.to_string()),
             }
@@ -120,49 +122,5 @@ impl Peers {
     pub(crate) async fn waiting_header(&self, url: &str, name: HeaderName, timeout: Duration) -> Option<String> {
         let response = self.request(url, &Call::get("/members"), timeout).await.ok()?;
         Some(response.headers.get(name)?.to_str().ok()?.to_owned())
-    }
-
-    /// The longest membership that a member of `cluster` reports at one of these URLs. One that is starting knows less.
-    pub(crate) async fn find_members(&self, urls: &[String], cluster: ClusterId, timeout: Duration) -> Vec<Member> {
-        let responses = join_all(urls.iter().map(|url| self.members(url, timeout))).await;
-        let ours = responses.into_iter().flatten().filter(|remote| remote.id == cluster);
-        ours.map(|RemoteCluster { members, .. }| members)
-            .max_by_key(Vec::len)
-            .unwrap_or_default()
-    }
-
-    /// Probes the voters other than `local`.
-    pub(crate) async fn survey(
-        &self,
-        members: Vec<Member>,
-        (cluster, local): (ClusterId, api::MemberId),
-        timeout: Duration,
-    ) -> Vec<(Member, PeerState)> {
-        let probe = async |member: Member| {
-            let urls = member.peer_urls.iter().filter(|_| !member.is_learner && member.id() != local);
-            let states = join_all(urls.map(|url| self.state_at(url, cluster, timeout))).await;
-            let state = states.into_iter().find(|state| *state != PeerState::Absent);
-            (member, state.unwrap_or(PeerState::Absent))
-        };
-        join_all(members.into_iter().map(probe)).await
-    }
-
-    async fn state_at(&self, url: &str, cluster: ClusterId, timeout: Duration) -> PeerState {
-        let mut call = Call::get(REPAIR_PATH);
-        call.headers = cluster_header(cluster);
-        match self.request(url, &call, timeout).await.map(|response| response.status) {
-            Ok(StatusCode::OK) => PeerState::Donor,
-            // etcd responds to this only after a linearizable read.
-            Ok(StatusCode::NOT_FOUND) => {
-                let response = self.request(url, &Call::get("/downgrade/enabled"), timeout).await;
-                let id = cluster.to_string();
-                let is_working = response.is_ok_and(|response| {
-                    let is_ours = response.headers.get(super::CLUSTER_ID).is_some_and(|found| *found == id);
-                    response.status == StatusCode::OK && is_ours
-                });
-                if is_working { PeerState::Working } else { PeerState::Absent }
-            }
-            _ => PeerState::Absent,
-        }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod identity;
 pub(crate) mod relay;
 pub(crate) mod renewals;
 pub(crate) mod secret;
+pub(crate) mod status;
 
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
 pub use identity::{LocalIdentity, PeerIdentity};

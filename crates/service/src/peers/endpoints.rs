@@ -23,6 +23,7 @@ use super::healing::Healing;
 use crate::peer_client::failed_start::{self, FailedStart};
 use crate::peer_client::healing::RESTORED;
 use crate::peer_client::secret::SECRET_HASH;
+use crate::peer_client::status::STATUS_PATH;
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
@@ -97,6 +98,12 @@ impl PeerEndpoints {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         if let Some(healing) = self.healing.as_ref().filter(|healing| healing.serves(&path)) {
             return healing.handle(request).await;
+        }
+        if let Some(healing) = self.healing.as_ref().filter(|_| path == STATUS_PATH) {
+            return match require_method(&method, Method::GET, "GET") {
+                Err(rejection) => *rejection,
+                Ok(()) => response::ok("application/protobuf", Body::full(healing.status().await)),
+            };
         }
         match path.as_str() {
             "/members" => self.members(&method),

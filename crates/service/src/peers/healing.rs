@@ -8,11 +8,14 @@ use std::time::{Duration, Instant};
 
 use api::{MemberId, Status};
 use bytes::Bytes;
-use config::Config;
+use config::{Config, Feature};
 use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, id};
-use member::join::{Admissions, Admit};
+use member::join::{Admissions, Admit, describe};
+use member::lifecycle::{self, token_hash};
+use member::repair::Files;
 use member::snapshot::Outgoing;
 use parking_lot::Mutex;
 use prost::Message;
@@ -26,6 +29,7 @@ use crate::peer_client::healing::{
     APPLICANT, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, Offer, PROMOTE_PATH, REPAIR_PATH,
 };
 use crate::peer_client::secret::{self, SECRET, SECRET_HASH};
+use crate::peer_client::status;
 use crate::queues::Client;
 
 const MAX_REQUEST_BYTES: usize = 64 << 10;
@@ -47,6 +51,9 @@ struct Loan {
 
 pub(crate) struct Healing {
     node: Arc<Node>,
+    name: String,
+    token_hash: u64,
+    files: Files,
     /// The feature gate `SelfRepair`.
     donates: bool,
     admits: bool,
@@ -65,10 +72,13 @@ fn text(status: Status) -> String {
 }
 
 impl Healing {
-    pub fn new(node: Arc<Node>, config: &Config, is_restored: bool) -> Healing {
+    pub fn new(node: Arc<Node>, config: &Config, files: Files, is_restored: bool) -> Healing {
         Healing {
             node,
-            donates: config.feature_gates.is_on("SelfRepair"),
+            name: config.name.clone(),
+            token_hash: token_hash(&config.initial_cluster_token),
+            files,
+            donates: config.feature_gates.is_enabled(Feature::SelfRepair),
             admits: config.auto_join,
             admits_without_tls: config.auto_join_insecure,
             is_restored,
@@ -113,9 +123,39 @@ impl Healing {
         }
     }
 
-    /// What `/members` shows while this member may ask for its promotion.
+    /// The body of `/members/status`.
+    pub async fn status(&self) -> Bytes {
+        let (node, files) = (&self.node, self.files.clone());
+        let read = tokio::time::timeout(node.limits().election, node.read_index());
+        let is_current = node.progress().leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
+        let is_verified = tokio::task::spawn_blocking(move || files.is_verified()).await.unwrap_or(false);
+        let members = node.cluster().members();
+        let json = members_json(&members);
+        let status = lifecycle::Status {
+            name: self.name.clone(),
+            is_quarantined: node.notice_damage(),
+            state: node.condition().name().to_owned(),
+            reason: node.reason(),
+            token: Some(self.token_hash),
+            empty_for: None,
+            member: Some(node.member_id()),
+            cluster: Some(ExistingCluster {
+                cluster_id: node.cluster_id(),
+                members,
+                is_restored: self.is_restored,
+            }),
+            is_current,
+            offers_copy: self.donates,
+            is_verified,
+            database_bytes: node.backend().size(),
+        };
+        status::encode(status, json)
+    }
+
+    /// What `/members` shows while this member may ask for its promotion, or for a copy.
     pub fn own_secret_hash(&self) -> Option<HeaderValue> {
-        self.node.cluster().is_local_learner().then(|| self.node.peers().secret_hash())
+        let may_ask = self.node.cluster().is_local_learner() || self.node.condition().is_quarantined();
+        may_ask.then(|| self.node.peers().secret_hash())
     }
 
     /// Returns the member that the request names and the hash of its secret, if the caller is that member.
@@ -144,7 +184,7 @@ impl Healing {
         self.node.read_index().await.map_err(text)
     }
 
-    /// The read index comes after the other member has stopped, so the image has all that it knew to be committed.
+    /// The other member takes no disk snapshot after its request, so the read index lets its WAL continue from the image.
     async fn offer(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {
         let (receiver, secret_hash) = self.verify(body, secret_hash).await?;
         let busy = |_| "another member is being repaired".to_owned();
@@ -221,6 +261,13 @@ impl Healing {
         if request.name.is_empty() || request.peer_urls.is_empty() {
             return Err("the request lacks a name or a peer URL".to_owned());
         }
+        if !request.has_checked_cluster {
+            return Err(
+                "the applicant runs an earlier release, which cannot check that this is its cluster; upgrade \
+                        it, or add it yourself (etcdctl member add or replace)"
+                    .to_owned(),
+            );
+        }
         // Only over TLS does the call below prove that the applicant has a member's certificate.
         let is_secure = |url: &String| compat::url::parse(url).is_ok_and(|url| url.is_secure());
         if !self.admits_without_tls && !request.peer_urls.iter().all(is_secure) {
@@ -249,7 +296,9 @@ impl Healing {
                 _ if request.is_trial => return Ok(Bytes::new()),
                 Admit::Done => return Ok(members_json(&members)),
                 Admit::Remove(former) => {
-                    node.remove_member(former).await.map_err(text)?;
+                    node.remove_member(former)
+                        .await
+                        .map_err(|status| self.explain(status, &applicant))?;
                     admissions.removed(&applicant, node.now());
                     log("removed a member that has lost its data and asks to join again", former);
                 }
@@ -261,11 +310,27 @@ impl Healing {
                         is_learner: true,
                         ..Member::default()
                     };
-                    node.add_member(learner).await.map_err(text)?;
+                    node.add_member(learner).await.map_err(|status| self.explain(status, &applicant))?;
                     log("added a learner that asks to join", id);
                 }
             }
         }
+    }
+
+    /// The guards for the quorum do not say which member is in the way.
+    fn explain(&self, refusal: Status, applicant: &Member) -> String {
+        let node = &self.node;
+        let is_absent = |member: &&Member| {
+            member.id() != node.member_id() && member.name != applicant.name && node.active_since(member.id()).is_none()
+        };
+        let absent: Vec<String> = node.cluster().members().iter().filter(is_absent).map(describe).collect();
+        if absent.is_empty() {
+            return text(refusal);
+        }
+        let (refusal, absent) = (text(refusal), absent.join(", "));
+        format!(
+            "{refusal}: the leader does not reach {absent}; start it, or remove it if it is gone (etcdctl member remove)"
+        )
     }
 
     async fn promote(&self, body: Bytes, secret_hash: Option<HeaderValue>) -> Result<Bytes, String> {

@@ -21,6 +21,8 @@ pub enum RaftCommand {
     StatusJson(oneshot::Sender<String>),
     /// Requests the best voter to take over from this leader.
     Successor(oneshot::Sender<Option<MemberId>>),
+    /// Reverses `Input::Quarantine`.
+    EndQuarantine,
 }
 
 /// A command for the WAL thread.
@@ -30,6 +32,8 @@ pub(crate) enum LogCommand {
     Prepared(Result<wal::Prepared, wal::WalError>),
     /// Signalled when the thread reaches it, which shows that the previous batch's sync has returned.
     Probe(oneshot::Sender<()>),
+    /// See [`wal::Wal::start_segment`].
+    StartSegment(oneshot::Sender<u64>),
     Close(Sender<()>),
 }
 

@@ -6,6 +6,8 @@ use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
+use member::fitness::Cause;
+use member::lifecycle::Health;
 use tokio::sync::oneshot;
 
 use crate::node::{Node, storage_version, unfit_error};
@@ -19,6 +21,13 @@ pub struct MemberEndpoints {
 impl MemberEndpoints {
     pub fn new(node: Arc<Node>) -> MemberEndpoints {
         MemberEndpoints { node }
+    }
+
+    /// kubeadm's startup probe is `/readyz`, and the kubelet kills a member that never passes it, although that member
+    /// votes. So a quarantine in which every read is verified counts only once the probe has had its turns.
+    fn unhealthy_cause(node: &Node) -> Option<Cause> {
+        let is_starting = node.condition().health == Health::Quarantined && node.has_started_in_quarantine();
+        node.unhealthy_cause().filter(|_| !is_starting)
     }
 }
 
@@ -50,7 +59,7 @@ impl StatusSource for MemberEndpoints {
     }
 
     fn unfitness(&self) -> Option<String> {
-        let cause = self.node.unhealthy_cause()?;
+        let cause = MemberEndpoints::unhealthy_cause(&self.node)?;
         Some(format!("{}: {}", cause.name(), cause.description()))
     }
 
@@ -80,7 +89,7 @@ impl StatusSource for MemberEndpoints {
                         age.as_secs()
                     ));
                 }
-                if let Some(cause) = node.unhealthy_cause() {
+                if let Some(cause) = MemberEndpoints::unhealthy_cause(&node) {
                     return Err(unfit_error(cause).message.into_owned());
                 }
                 let reason = |status: Status| status.message.into_owned();

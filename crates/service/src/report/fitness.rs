@@ -27,6 +27,10 @@ pub(super) fn refresh(metrics: &Metrics, node: &Node) {
     for cause in Cause::ALL {
         metrics.unfit.with(&[cause.name()]).set(i64::from(current == Some(cause)));
     }
+    let condition = node.condition().name();
+    for state in member::lifecycle::State::named().filter(|state| state.phase.has_member()) {
+        metrics.state.with(&[state.name()]).set(i64::from(state.name() == condition));
+    }
     let lag = progress.current_at().map(|at| node.now().saturating_sub(at).as_secs_f64());
     metrics.replication_lag_seconds.set(lag.unwrap_or(f64::INFINITY));
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use api::MemberId;
 use audit::Audit;
-use config::Config;
 use config::startup::Prepared;
+use config::{Config, Feature};
 use member::bootstrap::{self, Note, OpenError, Unconfirmed};
 use member::cluster::Cluster;
 use member::fitness;
@@ -18,9 +18,8 @@ use world::DynDisk;
 use world::os::OsClock;
 
 use super::RunError;
-use super::open::Opened;
+use super::open::{Opened, unix_time};
 use crate::auth::AuthConfig;
-use crate::background::repair::unix_time;
 use crate::node::Node;
 use crate::peers::Peers;
 use crate::peers::first_contact::Gate;
@@ -96,7 +95,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         added.map_err(|error| RunError::Peers(error.to_string()))?;
     }
     Ok(Assembled {
-        healing: Healing::new(node.clone(), config, is_restored),
+        healing: Healing::new(node.clone(), config, files.clone(), is_restored),
         prepared,
         node,
         transport,
@@ -147,14 +146,14 @@ fn build_node(
     let state = Handles::of(&opened);
     let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
     replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
-    if !config.feature_gates.is_on("FastFailover") {
+    if !config.feature_gates.is_enabled(Feature::FastFailover) {
         replicator.disable_fast_failover();
     }
-    if config.feature_gates.is_on("EarlyCommit") {
+    if config.feature_gates.is_enabled(Feature::EarlyCommit) {
         replicator.enable_early_commit();
     }
     replicator.enable_fitness(fitness::Settings {
-        steps_aside: config.feature_gates.is_on("StepAside"),
+        steps_aside: config.feature_gates.is_enabled(Feature::StepAside),
         priority: config.leader_priority as u32,
         delays: fitness::Delays::DEFAULT,
     });

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use compat::url::Url;
 use config::Config;
+use config::startup::Prepared;
 use gateway::{Access, Http, Options};
 use net::accept::{Admission, ConnectionLimiter};
 use net::tls::ServerTls;
@@ -13,8 +14,8 @@ use tokio::sync::watch;
 
 use super::RunError;
 use super::open::Listeners;
-use super::running::RunningMember;
 use crate::grpc::Services;
+use crate::node::Node;
 use crate::report::MemberEndpoints;
 use gateway::workers::{ListenerConfig, Workers};
 
@@ -34,8 +35,8 @@ pub struct ClientListeners {
 }
 
 impl ClientListeners {
-    pub fn new(member: &RunningMember, limiter: ConnectionLimiter) -> Result<ClientListeners, RunError> {
-        let (node, config) = (&member.node, &member.prepared.config);
+    pub fn new(node: &Arc<Node>, prepared: &Prepared, limiter: ConnectionLimiter) -> Result<ClientListeners, RunError> {
+        let config = &prepared.config;
         let cores = host::workers();
         let workers =
             Workers::start_with(cores, node.leaving(), || drop(tokio::spawn(crate::queues::deliver_wakeups())))?;
@@ -60,7 +61,7 @@ impl ClientListeners {
         Ok(ClientListeners {
             workers,
             limiter,
-            tls: member.prepared.tls.clients.clone(),
+            tls: prepared.tls.clients.clone(),
             template,
             without_grpc,
             client_urls: config.listen_client_urls.clone(),

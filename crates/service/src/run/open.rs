@@ -1,23 +1,24 @@
 //! Startup, step 1: binds the sockets, finds the other members, and opens the data directory.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
 use config::startup::Prepared;
-use config::{Config, InitialCluster, discovery};
+use config::{Config, Feature, InitialCluster, discovery};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
-use member::join::Data;
-use member::repair::{Attempt, Evidence, Files, Quarantine, Remedy, is_repeat};
+use member::lifecycle::Entry;
+use member::repair::{Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
 
-use super::{RunError, auto_join, repair};
+use super::RunError;
 use crate::background::corruption;
-use crate::background::repair::unix_time;
 use crate::peers::{Peers, join, preflight};
+
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bound listeners, each with its URL.
 pub type Listeners = Vec<(Url, Listener)>;
@@ -39,6 +40,34 @@ impl Sockets {
             http_clients: bind_all(&config.listen_client_http_urls, config)?,
             metrics: bind_all(&config.listen_metrics_urls, config)?,
         })
+    }
+
+    /// Handles for one member, whose end leaves the sockets open.
+    pub fn try_clone(&self) -> std::io::Result<Sockets> {
+        let clone = |listeners: &Listeners| -> std::io::Result<Listeners> {
+            listeners
+                .iter()
+                .map(|(url, listener)| Ok((url.clone(), listener.try_clone()?)))
+                .collect()
+        };
+        Ok(Sockets {
+            peers: clone(&self.peers)?,
+            clients: clone(&self.clients)?,
+            http_clients: clone(&self.http_clients)?,
+            metrics: clone(&self.metrics)?,
+        })
+    }
+}
+
+pub fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+pub fn disk(config: &Config) -> DynDisk {
+    if config.unsafe_no_fsync {
+        Arc::new(OsDisk::without_sync())
+    } else {
+        Arc::new(OsDisk::default())
     }
 }
 
@@ -89,25 +118,34 @@ pub struct Opened {
 }
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
-/// corruption check if it is enabled.
-pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunError> {
+/// corruption check if it is enabled. Returns `None` if there is no data, and `--auto-join` must find the way in.
+pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Option<Opened>, RunError> {
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
-    let clock = OsClock::default();
-    let disk: DynDisk = if config.unsafe_no_fsync {
-        Arc::new(OsDisk::without_sync())
-    } else {
-        Arc::new(OsDisk::default())
-    };
-    let peers = Peers::of(&prepared);
+    let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
     let existing = if prepared.member_initialized || config.auto_join {
         None
     } else {
         join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
     let mut member_config = member_config(&prepared, existing);
+    match &entry {
+        Entry::Stored
+            if config.auto_join && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? =>
+        {
+            return Ok(None);
+        }
+        Entry::Join(cluster) => {
+            let others: Vec<_> = cluster.members.iter().filter(|member| member.is_started()).collect();
+            join::check_versions(&peers, &others, VERSION_TIMEOUT).await?;
+        }
+        _ => {}
+    }
+    entry.configure(&mut member_config);
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
-    let (member, quarantine) = open_or_heal((&prepared, sockets, &peers), &disk, &mut member_config, &clock).await?;
+    let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
+    let files = member_config.repair_files(&disk);
+    let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
     let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
     bootstrap::check_not_default_member(&member_config, &member, lists_others || discovers)?;
@@ -116,12 +154,15 @@ pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunE
         && member.initial_peers.is_empty()
         && !(had_record || config.unsafe_no_fsync)
         && !member.notes.iter().any(|note| matches!(note, bootstrap::Note::CleanStop));
-    if prepared.member_initialized && quarantine.is_none() && config.feature_gates.is_on("InitialCorruptCheck") {
+    if prepared.member_initialized
+        && quarantine.is_none()
+        && config.feature_gates.is_enabled(Feature::InitialCorruptCheck)
+    {
         let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
         checked.await.map_err(RunError::Corrupt)?;
     }
-    Ok(Opened {
-        files: member_config.repair_files(&disk),
+    Ok(Some(Opened {
+        files,
         unconfirmed: Unconfirmed::new(&disk, &member_config),
         quarantine,
         is_unclean,
@@ -130,72 +171,7 @@ pub async fn open(prepared: &Prepared, sockets: &Sockets) -> Result<Opened, RunE
         clock,
         peers,
         member,
-    })
-}
-
-/// Opens the data directory. If it is damaged or empty, first repairs it or joins the cluster, where that is allowed.
-async fn open_or_heal(
-    host @ (prepared, _, peers): (&Prepared, &Sockets, &Peers),
-    disk: &DynDisk,
-    config: &mut bootstrap::Config,
-    clock: &OsClock,
-) -> Result<(bootstrap::Opened, Option<Quarantine>), RunError> {
-    let files = config.repair_files(disk);
-    let (mut may_repair, mut may_join) = (!config.force_new_cluster, config.auto_join && !config.force_new_cluster);
-    if may_join && bootstrap::is_empty(disk, config)? {
-        may_join = false;
-        auto_join::negotiate(host, config, Data::None).await?;
-    }
-    loop {
-        let opened = open_directory(disk, prepared, config, clock, peers).await;
-        let found = match &opened {
-            Ok(member) => bootstrap::repair::quarantine_of(member, &files).map_err(config.disk_error())?,
-            Err(RunError::Open(error)) => error.quarantine(),
-            Err(_) => None,
-        };
-        let Some(mut found) = found else { return Ok((opened?, None)) };
-        let attempt = Attempt {
-            is_open: opened.is_ok(),
-            has_log: bootstrap::has_log(disk, config)?,
-            may_repair,
-            may_join,
-        };
-        match Remedy::choose(found.evidence, attempt) {
-            Remedy::None => return Ok((opened?, Some(found))),
-            Remedy::JoinAgain => {}
-            Remedy::ReplaceDatabase => {
-                // A member that can start must not keep its vote from the others, and repairs itself later.
-                let patience = if attempt.is_open {
-                    Duration::ZERO
-                } else {
-                    config.request_timeout()
-                };
-                may_repair = false;
-                drop(opened);
-                match repair::replace_database(host, (disk, config), &found, patience).await {
-                    Err(RunError::Open(error)) if may_join && error.evidence().is_some() => {
-                        found.detail = error.to_string()
-                    }
-                    _ => continue,
-                }
-            }
-        }
-        (found.evidence, may_join) = (Evidence::Wal, false);
-        log::error(
-            "this member's data is unusable, so it must join under a new ID",
-            &[field("detail", &found.detail)],
-        );
-        let since_last_repair = files.since_last_repair(unix_time());
-        if is_repeat(since_last_repair) {
-            repair::record_repeat(&files, &found).await;
-        }
-        auto_join::negotiate(host, config, Data::Unusable { since_last_repair }).await?;
-        files.set_everything_aside(&found, unix_time()).map_err(config.disk_error())?;
-        log::warn(
-            "moved the damaged files aside",
-            &[log::display("path", &files.aside_dir().display())],
-        );
-    }
+    }))
 }
 
 /// Waits, as etcd does, while another process holds the database.
@@ -250,7 +226,7 @@ pub fn pairs(cluster: &InitialCluster) -> Vec<(String, String)> {
         .collect()
 }
 
-fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> bootstrap::Config {
+pub fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> bootstrap::Config {
     let config = &prepared.config;
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     bootstrap::Config {
@@ -261,6 +237,7 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         client_urls: texts(&config.advertise_client_urls),
         initial_cluster: pairs(&prepared.initial_cluster),
         initial_cluster_token: config.initial_cluster_token.clone(),
+        formation: 0,
         join_existing: config.initial_cluster_state == "existing",
         existing,
         auto_join: config.auto_join,
@@ -273,7 +250,7 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         raft_log: bootstrap::RaftLog(Arc::new(log::RaftLines)),
         snapshot_count: config.entries_per_snapshot(),
         snapshot_bytes: host::memory_budget(member::limits::SNAPSHOT_BYTES),
-        large_database_bytes: match config.feature_gates.is_on("FastStartup") {
+        large_database_bytes: match config.feature_gates.is_enabled(Feature::FastStartup) {
             true => member::limits::LARGE_DATABASE_BYTES,
             false => u64::MAX,
         },
@@ -285,8 +262,8 @@ fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> boot
         max_learners: config.max_learners as usize,
         max_request_bytes: config.max_request_bytes as usize,
         wal_options: wal::Options::default(),
-        lease_checkpoint: config.feature_gates.is_on("LeaseCheckpoint"),
-        lease_checkpoint_persist: config.feature_gates.is_on("LeaseCheckpointPersist"),
+        lease_checkpoint: config.feature_gates.is_enabled(Feature::LeaseCheckpoint),
+        lease_checkpoint_persist: config.feature_gates.is_enabled(Feature::LeaseCheckpointPersist),
         auth_token_ttl: config.token_ttl(),
     }
 }

@@ -9,21 +9,25 @@ use config::Config;
 use config::startup::Prepared;
 use crossbeam_channel::Sender;
 use member::bootstrap::Unconfirmed;
+use member::propose::Body;
+use member::repair::Files;
 use net::accept::ConnectionLimiter;
 use telemetry::log::{self, field};
 use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::RunError;
 use super::assemble::Assembled;
 use super::listeners::ClientListeners;
-use super::open::Listeners;
+use super::open::{Sockets, unix_time};
 use crate::background;
 use crate::backup::{self, Backup};
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
 use crate::peers::transport::{PeerListenerConfig, PeerTransport, listen};
 use crate::peers::{NodeMember, PeerEndpoints, preflight, removal};
+use crate::queues::LogCommand;
 use crate::threads::{self, Settings, Threads};
 use crate::tracing::Tracer;
 
@@ -36,26 +40,43 @@ const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member keeps running after its removal from the cluster.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
 
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a running member reports of its own accord.
+pub enum Notice {
+    /// The peers have confirmed that this new member's ID has not run before.
+    Confirmed,
+    /// It has applied its published name and client URLs, and so all entries before them.
+    Ready,
+    Removed,
+    /// It is new, but its peers know that its ID has run before, or the disk has failed.
+    Failed(RunError),
+}
+
 /// A member whose threads run.
 pub struct RunningMember {
-    pub prepared: Prepared,
+    prepared: Prepared,
     pub node: Arc<Node>,
+    /// `None` only while the member starts.
+    listeners: Option<ClientListeners>,
+    files: Files,
+    settings: Settings,
     threads: Threads,
     backup: Option<Backup>,
     exporting: Option<JoinHandle<()>>,
     gate: Arc<Gate>,
-    pub unconfirmed: Option<(Unconfirmed, usize)>,
+    unconfirmed: Option<(Unconfirmed, usize)>,
     _scrubbing: Option<Sender<()>>,
     _transport: PeerTransport,
 }
 
 impl RunningMember {
-    /// Starts the peer listeners, checks for a duplicate of this member, and then starts the threads.
+    /// Starts the peer listeners, checks for a duplicate of this member, and then starts the threads and the other
+    /// listeners.
     pub async fn start(
         assembled: Assembled,
-        listeners: Listeners,
-        limiter: &ConnectionLimiter,
-        restarts: u32,
+        sockets: Sockets,
+        limiter: ConnectionLimiter,
     ) -> Result<RunningMember, RunError> {
         let Assembled {
             prepared,
@@ -86,7 +107,7 @@ impl RunningMember {
         let verify_client_san = !config.peer_skip_client_san_verification;
         let listener_config =
             PeerListenerConfig::new(transport.raft().clone(), endpoints, prepared.tls.peers.clone(), verify_client_san);
-        for (url, listener) in listeners {
+        for (url, listener) in sockets.peers {
             let limiter = limiter.with_reserve(host::FILES_FOR_PEERS);
             let listening = listen(
                 listener_config.clone(),
@@ -110,11 +131,13 @@ impl RunningMember {
         }
         let threads = threads::start(node.clone(), machines, queues, settings.clone());
         tokio::spawn(removal::watch(removal, node.clone(), incarnation));
-        background::start(&node, &prepared);
-        tokio::spawn(background::repair::monitor(node.clone(), config.clone(), files, restarts));
+        background::start(&node, &prepared, &files);
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
             _scrubbing: threads::scrub::start(node.clone(), &settings, scrub_interval),
+            listeners: None,
+            files,
+            settings: settings.clone(),
             gate,
             unconfirmed,
             prepared,
@@ -125,46 +148,77 @@ impl RunningMember {
             _transport: transport,
         };
         member.backup = start_backup(&member.node, &member.prepared.config, settings)?;
+        let mut listeners = ClientListeners::new(&member.node, &member.prepared, limiter)?;
+        // Metrics and health must be available while the member waits for a quorum.
+        listeners.serve_metrics(sockets.metrics);
+        listeners.accept_clients(sockets.clients, sockets.http_clients);
+        member.listeners = Some(listeners);
         Ok(member)
     }
 
-    /// Completes when the member has applied its published name and client URLs, and so all entries before them.
-    ///
-    /// # Errors
-    /// This member is new, but its peers know that its ID has run before.
-    pub async fn wait_ready(&self) -> Result<(), RunError> {
-        if let Some((record, members)) = &self.unconfirmed {
-            self.gate.confirm(&self.node, *members).await?;
-            record.remove()?;
-            self.gate.open(&self.node);
-        }
-        self.threads.ready().await;
+    /// Call it once.
+    pub fn notices(&self) -> mpsc::UnboundedReceiver<Notice> {
+        let (sender, notices) = mpsc::unbounded_channel();
+        let (node, removal) = (self.node.clone(), sender.clone());
+        tokio::spawn(async move {
+            node.removed().await;
+            let _ = removal.send(Notice::Removed);
+        });
+        let (node, gate, unconfirmed) = (self.node.clone(), self.gate.clone(), self.unconfirmed.clone());
+        let (ready, threshold) = (self.threads.readiness(), self.prepared.config.bootstrap_defrag_threshold_megabytes);
+        let confirmations = sender.clone();
+        let starting = async move {
+            if let Some((record, members)) = unconfirmed {
+                gate.confirm(&node, members).await?;
+                record.remove()?;
+                gate.open(&node);
+                let _ = confirmations.send(Notice::Confirmed);
+            }
+            ready.await;
+            defragment_at_startup(&node, threshold).await;
+            Ok(Notice::Ready)
+        };
+        tokio::spawn(async move { drop(sender.send(starting.await.unwrap_or_else(Notice::Failed))) });
+        notices
+    }
+
+    pub fn serve_clients(&self) {
+        self.listeners.iter().for_each(ClientListeners::serve_clients);
+    }
+
+    /// See [`member::lifecycle::Action::Checkpoint`]. On success, the WAL is no reason for a quarantine any more.
+    pub async fn checkpoint(&self) -> Result<(), String> {
+        let node = &self.node;
+        let snapshot = async {
+            let (sender, first_index) = oneshot::channel();
+            node.log().send(LogCommand::StartSegment(sender));
+            // The WAL keeps the previous segment for a snapshot at the very first index of one.
+            let index = first_index.await.map_err(|_| "the member is stopping")? + 1;
+            node.progress().want_snapshot(index);
+            while node.progress().applied().0 < index {
+                // Listing the alarms changes nothing, and takes an entry.
+                node.propose(Body::Alarm, &[]).await.map_err(|status| status.message.into_owned())?;
+            }
+            while node.progress().recorded_snapshot() < index {
+                tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
+            }
+            Ok::<(), String>(())
+        };
+        tokio::time::timeout(4 * node.limits().request_timeout, snapshot)
+            .await
+            .map_err(|_| "it has timed out")??;
+        let (settings, files) = (self.settings.clone(), self.files.clone());
+        let purge = move || {
+            let Settings { disk, wal_dir, .. } = &settings;
+            let held = settings.backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir));
+            let keep = if settings.max_wals == 0 { 0 } else { held.max(1) };
+            member::lifecycle::drop_obsolete_segments(disk, wal_dir, keep)?;
+            files.quarantine().map_err(|error| error.to_string())
+        };
+        let recorded = tokio::task::spawn_blocking(purge).await.map_err(|error| error.to_string())??;
+        node.end_wal_quarantine(recorded);
+        node.metrics().last_repair_timestamp_seconds.set(unix_time().as_secs() as i64);
         Ok(())
-    }
-
-    /// Completes when this member was removed from the cluster.
-    pub async fn removed(&self) {
-        self.node.removed().await;
-    }
-
-    /// Defragments before clients are served, if the free space reaches `--bootstrap-defrag-threshold-megabytes`.
-    pub async fn defragment_at_startup(&self) {
-        let backend = self.node.backend();
-        let free = backend.size().saturating_sub(backend.size_in_use());
-        let threshold_megabytes = self.prepared.config.bootstrap_defrag_threshold_megabytes;
-        if threshold_megabytes == 0 {
-            return;
-        }
-        if free >> 20 < threshold_megabytes {
-            let threshold = threshold_megabytes.saturating_mul(1 << 20);
-            let fields = [
-                field("current-db-size-free-bytes", free),
-                field("bootstrap-defrag-threshold-bytes", threshold),
-            ];
-            return log::info("Skipping defragmentation", &fields);
-        }
-        // This fails only if the member is stopping.
-        let _ = self.node.defragment().await;
     }
 
     /// Sends clients to other members immediately, but keeps running for [`REMOVED_GRACE`]. Peers may still need its
@@ -182,9 +236,11 @@ impl RunningMember {
     }
 
     /// Drains the client connections, flushes the traces, and stops the threads.
-    pub async fn shut_down(mut self, listeners: ClientListeners) {
+    pub async fn shut_down(mut self) {
         self.node.begin_leaving();
-        listeners.drained(DRAIN_TIMEOUT).await;
+        if let Some(listeners) = &self.listeners {
+            listeners.drained(DRAIN_TIMEOUT).await;
+        }
         if let Some(exporting) = self.exporting.take() {
             let _ = tokio::time::timeout(TRACE_FLUSH_TIMEOUT, exporting).await;
         }
@@ -202,6 +258,24 @@ impl Drop for RunningMember {
         }
         self.threads.stop();
     }
+}
+
+/// Defragments before clients are served, if the free space reaches `--bootstrap-defrag-threshold-megabytes`.
+async fn defragment_at_startup(node: &Node, threshold_megabytes: u64) {
+    let free = node.backend().size().saturating_sub(node.backend().size_in_use());
+    if threshold_megabytes == 0 {
+        return;
+    }
+    if free >> 20 < threshold_megabytes {
+        let threshold = threshold_megabytes.saturating_mul(1 << 20);
+        let fields = [
+            field("current-db-size-free-bytes", free),
+            field("bootstrap-defrag-threshold-bytes", threshold),
+        ];
+        return log::info("Skipping defragmentation", &fields);
+    }
+    // This fails only if the member is stopping.
+    let _ = node.defragment().await;
 }
 
 /// Starts the continuous backup, if `--backup-to` is set.

@@ -1,4 +1,6 @@
-//! Responds on the peer and metrics ports while the process waits to join or repairs itself, and has no member yet.
+//! Responds on every port while the process has no member: it opens its data, waits to join, or repairs itself.
+//!
+//! It has a thread of its own, because that work blocks on the disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,19 +8,33 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use config::startup::Prepared;
-use http::{HeaderMap, Response, StatusCode};
-use net::accept::{self, Admission, ConnectionLimiter, Incoming};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
+use member::lifecycle::{Phase, Status};
+use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener};
 use parking_lot::Mutex;
-use telemetry::log::{self, field};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::open::Sockets;
+use crate::peer_client::status::{self, STATUS_PATH};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONNECTIONS: u64 = 64;
 const MAX_CALLERS: usize = 16;
 /// A member that lists this one tries to connect ten times a second.
 const CALLER_MEMORY: Duration = Duration::from_secs(10);
+/// Most starts are over by then. Their connections wait in the backlog, and get the member's own response.
+const START_GRACE: Duration = Duration::from_secs(1);
+/// How long the responses in flight can delay the member.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// What the process shows of itself.
+#[derive(Clone, Default)]
+pub struct Shown {
+    pub phase: Phase,
+    pub status: Status,
+    /// For the responses on the peer port.
+    pub headers: HeaderMap,
+}
 
 /// The peer URLs of the members that have tried to open a Raft connection, each with the time of the last attempt.
 #[derive(Default)]
@@ -36,56 +52,89 @@ impl Callers {
     }
 }
 
-/// What the connections of one listener share.
-struct Port {
-    admission: Admission,
-    headers: HeaderMap,
-    reason: watch::Receiver<String>,
-    callers: Arc<Callers>,
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Peer,
+    Client,
+    Metrics,
 }
 
-/// Serves until it is dropped. Later connections wait for the member.
+/// What the connections of one listener share.
+struct Port {
+    kind: Kind,
+    listener: Listener,
+    admission: Admission,
+    shown: watch::Receiver<Shown>,
+    callers: Arc<Callers>,
+    /// The channel closes when the last connection has ended.
+    _open: mpsc::Sender<()>,
+}
+
+/// Serves until it is dropped.
 pub struct Waiting {
-    reason: watch::Sender<String>,
     stop: watch::Sender<bool>,
+    stopped: crossbeam_channel::Receiver<()>,
     callers: Arc<Callers>,
 }
 
 impl Waiting {
-    /// `headers` are added to the responses on the peer port.
-    pub fn start(sockets: &Sockets, prepared: &Prepared, headers: &HeaderMap) -> std::io::Result<Waiting> {
-        let (reason, stop) = (watch::Sender::new("starting".to_owned()), watch::Sender::new(false));
-        let for_peers = Admission {
-            endpoint: "peer",
-            check_holder: !prepared.config.peer_skip_client_san_verification,
-            ..Admission::of_clients(prepared.tls.peers.clone())
-        };
-        let for_probes = Admission::of_clients(prepared.tls.clients.clone());
-        let callers = Arc::new(Callers::default());
-        let ports = [
-            (&sockets.peers, for_peers, headers, callers.clone()),
-            (&sockets.metrics, for_probes, &HeaderMap::new(), Arc::default()),
-        ];
-        for (listeners, admission, headers, callers) in ports {
+    pub fn start(sockets: &Sockets, prepared: &Prepared, shown: &watch::Receiver<Shown>) -> std::io::Result<Waiting> {
+        let (stop, callers) = (watch::Sender::new(false), Arc::new(Callers::default()));
+        let (open, mut closed) = mpsc::channel(1);
+        let mut ports = Vec::new();
+        for (kind, listeners) in [
+            (Kind::Peer, &sockets.peers),
+            (Kind::Client, &sockets.clients),
+            (Kind::Client, &sockets.http_clients),
+            (Kind::Metrics, &sockets.metrics),
+        ] {
+            let is_peer = kind == Kind::Peer;
+            let tls = if is_peer { &prepared.tls.peers } else { &prepared.tls.clients };
             for (url, listener) in listeners {
-                let admission = Admission {
-                    tls: admission.tls.clone().filter(|_| url.is_secure()),
-                    silence: Some(REQUEST_TIMEOUT),
-                    ..admission.clone()
-                };
-                let port = Arc::new(Port {
-                    admission,
-                    headers: headers.clone(),
-                    reason: reason.subscribe(),
+                let port = Port {
+                    kind,
+                    listener: listener.try_clone()?,
+                    admission: Admission {
+                        endpoint: if is_peer { "peer" } else { "client" },
+                        check_holder: is_peer && !prepared.config.peer_skip_client_san_verification,
+                        silence: Some(REQUEST_TIMEOUT),
+                        ..Admission::of_clients(tls.clone().filter(|_| url.is_secure()))
+                    },
+                    shown: shown.clone(),
                     callers: callers.clone(),
-                });
-                let stopped = stop.subscribe();
-                let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stopped.clone())));
-                let limiter = ConnectionLimiter::evicting(MAX_CONNECTIONS);
-                tokio::spawn(accept::accept(listener.try_clone()?, limiter, stop.subscribe(), dispatch));
+                    _open: open.clone(),
+                };
+                ports.push((listener.try_clone()?, Arc::new(port)));
             }
         }
-        Ok(Waiting { reason, stop, callers })
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (mut stopping, mut shown) = (stop.subscribe(), shown.clone());
+        let serving = async move {
+            tokio::select! {
+                _ = tokio::time::timeout(START_GRACE, shown.wait_for(|shown| shown.phase != Phase::Starting)) => {}
+                _ = stopping.wait_for(|stop| *stop) => return,
+            }
+            let clients = ConnectionLimiter::new(host::connection_limit().unwrap_or(MAX_CONNECTIONS));
+            for (listener, port) in ports {
+                let limiter = match port.kind {
+                    Kind::Client => clients.clone(),
+                    Kind::Peer | Kind::Metrics => ConnectionLimiter::evicting(MAX_CONNECTIONS),
+                };
+                let stop = stopping.clone();
+                let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stop.clone())));
+                tokio::spawn(accept::accept(listener, limiter, stopping.clone(), dispatch));
+            }
+            let _ = stopping.wait_for(|stop| *stop).await;
+            let _ = tokio::time::timeout(STOP_TIMEOUT, closed.recv()).await;
+        };
+        let (running, stopped) = crossbeam_channel::bounded(0);
+        host::threads::spawn("waiting", move || {
+            runtime.block_on(serving);
+            // A lookup for a peer's certificate may still be running.
+            runtime.shutdown_background();
+            drop(running);
+        })?;
+        Ok(Waiting { stop, stopped, callers })
     }
 
     /// The peer URLs of the members that have recently tried to connect.
@@ -94,50 +143,55 @@ impl Waiting {
         callers.retain(|_, at| at.elapsed() < CALLER_MEMORY);
         callers.keys().cloned().collect()
     }
-
-    /// Sets the text of the responses, and logs it if it is new.
-    pub fn explain(&self, message: &str, reason: &str) {
-        let text = format!("{message}: {reason}");
-        if self.reason.send_replace(text.clone()) != text {
-            log::warn(message, &[field("reason", reason)]);
-        }
-    }
 }
 
+/// Waits for the thread, so that the member finds every client that has been waiting.
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.stop.send_replace(true);
+        let _ = self.stopped.recv();
     }
 }
 
-async fn serve(incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
-    let Port {
-        admission,
-        headers,
-        reason,
-        callers,
-    } = &*port;
-    let Some(connection) = incoming.handshake(admission, &mut stop).await else {
-        return;
-    };
-    let answer = |path: &str, request: &HeaderMap| {
-        callers.note(request);
-        let (status, text) = match path {
-            "/livez" => (StatusCode::OK, "ok\n".to_owned()),
-            _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", *reason.borrow())),
-        };
-        let mut response = Response::new(Bytes::from(text));
-        *response.status_mut() = status;
-        // A process that has stopped waiting is no longer empty.
-        if !*stop.borrow() {
-            *response.headers_mut() = headers.clone();
+async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
+    if port.kind == Kind::Client {
+        if !gateway::hold_connection(&mut incoming, stop.clone()).await {
+            return;
         }
-        response
-            .headers_mut()
-            .insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("text/plain"));
-        response
+        if *stop.borrow() {
+            return incoming.put_back(&port.listener);
+        }
+    }
+    let Some(connection) = incoming.handshake(&port.admission, &mut stop).await else {
+        return;
     };
     let _slot = connection.place;
     // The client's own error says as much as a log line would.
-    let _ = peer::serve_once(connection.stream, REQUEST_TIMEOUT, answer).await;
+    let _ =
+        peer::serve_one_request(connection.stream, REQUEST_TIMEOUT, |uri, headers| respond(&port, uri, headers)).await;
+}
+
+fn respond(port: &Port, uri: &Uri, request: &HeaderMap) -> Response<Bytes> {
+    let shown = port.shown.borrow();
+    let is_serializable = uri.query().unwrap_or_default().split('&').any(|pair| pair == "serializable=true");
+    let (code, body) = match uri.path() {
+        STATUS_PATH if port.kind == Kind::Peer => (StatusCode::OK, status::encode(shown.status.clone(), Bytes::new())),
+        // Liveness probes. A restart would only make the work begin again.
+        "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".into()),
+        "/health" if is_serializable => (StatusCode::OK, r#"{"health":"true","reason":""}"#.into()),
+        _ if shown.status.reason.is_empty() => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", shown.status.state).into())
+        }
+        _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", shown.status.reason).into()),
+    };
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    let headers = response.headers_mut();
+    if port.kind == Kind::Peer {
+        port.callers.note(request);
+        headers.clone_from(&shown.headers);
+    }
+    headers.insert(api::STATE_HEADER, HeaderValue::from_static(shown.phase.name()));
+    headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response
 }

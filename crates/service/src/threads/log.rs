@@ -81,6 +81,13 @@ impl Machine for LogMachine {
                 LogCommand::Probe(reached) => {
                     let _ = reached.send(());
                 }
+                LogCommand::StartSegment(first_index) => {
+                    self.write(&mut wal);
+                    let index = wal
+                        .start_segment()
+                        .unwrap_or_else(|error| fatal("failed to start a WAL segment", &error));
+                    let _ = first_index.send(index);
+                }
                 LogCommand::Close(done) => closed = Some(done),
             }
         }

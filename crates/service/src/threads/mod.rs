@@ -207,8 +207,14 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
 impl Threads {
     /// Completes when the member's attributes are applied: it is ready to serve.
     pub async fn ready(&self) {
+        self.readiness().await;
+    }
+
+    /// As [`Threads::ready`], for another task.
+    pub(crate) fn readiness(&self) -> impl Future<Output = ()> + use<> {
+        let mut ready = self.ready.clone();
         // The sender lives until `stop`.
-        let _ = self.ready.clone().wait_for(|ready| *ready).await;
+        async move { drop(ready.wait_for(|ready| *ready).await) }
     }
 
     /// Takes no more proposals, closes the WAL, commits what is applied, and lets the threads exit.

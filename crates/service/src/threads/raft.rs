@@ -72,6 +72,10 @@ impl Machine for RaftMachine {
                     let _ = sender.send(self.replicator.status_json());
                     continue;
                 }
+                RaftCommand::EndQuarantine => {
+                    self.replicator.end_quarantine();
+                    continue;
+                }
                 RaftCommand::Successor(sender) => {
                     let _ = sender.send(self.replicator.successor());
                     continue;

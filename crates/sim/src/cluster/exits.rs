@@ -19,6 +19,7 @@ impl Cluster {
         }
         if stop.0.contains("permanently removed") {
             // The other members will learn of the removal too.
+            self.hosts[host].process = None;
             return self.schedule_restart(host);
         }
         if !self.hosts[host].is_disk_dead() {

@@ -152,7 +152,7 @@ impl Cluster {
     fn power_cut(&mut self, host: usize) {
         let all = self.rng.one_in(4);
         for host in (0..self.hosts.len()).filter(|other| all || *other == host) {
-            if self.hosts[host].incarnation.is_some() {
+            if self.hosts[host].is_up() {
                 self.trace.mark(
                     self.now,
                     host,
@@ -166,7 +166,7 @@ impl Cluster {
     }
 
     fn kill(&mut self, host: usize) {
-        if self.hosts[host].incarnation.is_some() {
+        if self.hosts[host].is_up() {
             self.trace.mark(
                 self.now,
                 host,
@@ -290,9 +290,15 @@ impl Cluster {
 
     /// Shuts the member down gracefully, and schedules its restart.
     pub(super) fn restart_cleanly(&mut self, host: usize) {
-        let Some(incarnation) = self.hosts[host].incarnation.take() else {
-            return;
-        };
+        if self.hosts[host].incarnation.is_some() && self.shut_down(host) {
+            self.hosts[host].process = None;
+            self.schedule_restart(host);
+        }
+    }
+
+    /// Stops a running member gracefully. Returns false if that has ended its process, whose restart is then scheduled.
+    pub(super) fn shut_down(&mut self, host: usize) -> bool {
+        let incarnation = self.hosts[host].incarnation.take().expect("the member is running");
         self.trace.mark(self.now, host, "stops cleanly", [0; 4]);
         let mut out = Output::default();
         let result = incarnation.shut_down(&mut out);
@@ -307,9 +313,10 @@ impl Cluster {
                 self.fail(format!("m{host} fails to shut down cleanly: {reason}"))
             }
             Err(_) => self.hosts[host].finish_crash(&mut self.rng),
-            Ok(()) => {}
+            Ok(()) => return true,
         }
         self.schedule_restart(host);
+        false
     }
 
     /// Ends the fault phase, and starts the probes and checks for recovery.

@@ -147,7 +147,13 @@ impl Cluster {
             TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged
         );
         // The member counts the interval in ticks, of which one may come early. A drifting tick is rounded down.
-        let interval = DELAYS.transfer_interval - Duration::from_micros(self.options.tick + 1_000);
+        let interval = match transfer.cause {
+            TransferCause::CannotReplicate => DELAYS
+                .transfer_interval
+                .min(member::fitness::OUTAGE_ELECTIONS * self.hosts[host].config.election()),
+            _ => DELAYS.transfer_interval,
+        };
+        let interval = interval - Duration::from_micros(self.options.tick + 1_000);
         let Some(leader) = self.hosts[host].incarnation.as_mut().filter(|_| is_limited) else {
             return;
         };

@@ -10,6 +10,7 @@ use world::sim::{Fault, SimDisk};
 use super::Micros;
 use super::disks;
 use super::incarnation::{Incarnation, Stop};
+use super::lifecycle::Process;
 use super::options::Options;
 use super::rng::SimRng;
 
@@ -28,6 +29,8 @@ pub struct Host {
     /// Old WAL segments whose corruption startup has not noticed yet, with their intact content.
     pub latent_corruption: BTreeMap<PathBuf, Vec<u8>>,
     pub incarnation: Option<Incarnation>,
+    /// Only in runs with damage. It can exist without a member.
+    pub process: Option<Process>,
     /// The number of starts so far.
     pub incarnations: u64,
     /// The virtual time at which the incarnation's monotonic clock reads zero.
@@ -58,6 +61,7 @@ impl Host {
             disk: SimDisk::new(),
             latent_corruption: BTreeMap::new(),
             incarnation: None,
+            process: None,
             incarnations: 0,
             clock_origin: 0,
             drift,
@@ -70,6 +74,10 @@ impl Host {
             fails_at: None,
             is_full: false,
         }
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.incarnation.is_some() || self.process.is_some()
     }
 
     /// Starts the member's next incarnation.
@@ -200,6 +208,7 @@ impl Host {
             self.disk.crash(rng.next_u64())
         };
         self.incarnation = None;
+        self.process = None;
         self.disk.clear_faults();
         if !killed {
             // The reboot remounts the file system, which clears I/O errors and the space limit.
@@ -221,6 +230,7 @@ impl Host {
     pub fn forget_join(&mut self, number: usize, options: &Options) {
         self.config.initial_cluster = config(number, options).initial_cluster;
         (self.config.join_existing, self.config.existing) = (false, None);
+        self.config.formation = 0;
     }
 
     /// Gives a stopped host a disk without pending faults.
@@ -232,6 +242,7 @@ impl Host {
     pub fn clear(&mut self, number: usize) {
         self.disk.power_off();
         self.incarnation = None;
+        self.process = None;
         self.disk = SimDisk::new();
         self.latent_corruption.clear();
         self.is_member = false;

@@ -61,11 +61,15 @@ pub enum InjectedBug {
     EmptiedMemberVotes,
     RepairWithoutQuorum,
     ReadIgnoresEarlyCommits,
+    StopsBeforeCopy,
+    RoomIgnored,
+    DonorUnchecked,
+    TokenIgnored,
 }
 
 impl InjectedBug {
     /// Each bug with its name for `--planted` and its description.
-    pub const ALL: [(&str, InjectedBug, &str); 38] = [
+    pub const ALL: [(&str, InjectedBug, &str); 42] = [
         (
             "ack",
             InjectedBug::AckBeforeSync,
@@ -248,13 +252,32 @@ impl InjectedBug {
             InjectedBug::ReadIgnoresEarlyCommits,
             "a read index ignores what a follower may have committed early",
         ),
+        (
+            "stops-early",
+            InjectedBug::StopsBeforeCopy,
+            "a quarantined member does not run while it fetches a copy",
+        ),
+        ("no-room", InjectedBug::RoomIgnored, "a repair ignores the free space"),
+        (
+            "one-witness",
+            InjectedBug::DonorUnchecked,
+            "a donor with rebuilt checksums passes for a verified one",
+        ),
+        (
+            "foreign",
+            InjectedBug::TokenIgnored,
+            "a joining member ignores the token of the cluster that responds",
+        ),
     ];
 
     pub(super) fn needs_damage(self) -> bool {
-        use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};
+        use InjectedBug as Bug;
         matches!(
             self,
-            ChecksumsIgnored | DamagedCopyAccepted | EmptiedMemberVotes | RepairWithoutQuorum
+            Bug::ChecksumsIgnored | Bug::DamagedCopyAccepted | Bug::EmptiedMemberVotes | Bug::RepairWithoutQuorum
+        ) || matches!(
+            self,
+            Bug::StopsBeforeCopy | Bug::RoomIgnored | Bug::DonorUnchecked | Bug::TokenIgnored
         )
     }
 

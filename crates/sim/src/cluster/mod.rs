@@ -10,7 +10,8 @@
 //! | `run`, `events`, `rng` | the event loop, its queue, and the source of randomness |
 //! | `host`, `incarnation` | a host; the member process on it, with actors in place of threads |
 //! | `network`, `transport`, `peers` | links; Raft messages and snapshots; other peer traffic |
-//! | `faults`, `disks`, `damage` | fault injection; corruption of data at rest; its automatic repair |
+//! | `faults`, `disks`, `damage` | fault injection; corruption that startup must refuse; damage that a member heals |
+//! | `lifecycle` | the driver of `member::lifecycle`: formation, repairs and joins |
 //! | `operator`, `membership`, `restore`, `housekeeping` | the operator's actions |
 //! | `injected` | bugs in the driver that the checks must catch |
 //! | `clients`, `generator`, `watchers`, `requests`, `calls` | the workload, and its delivery to members |
@@ -34,6 +35,7 @@ mod housekeeping;
 mod incarnation;
 mod injected;
 mod invariants;
+mod lifecycle;
 mod membership;
 mod network;
 mod observe;

@@ -29,7 +29,7 @@ impl Cluster {
         match self.options.operations {
             Operations::None if self.options.has_damage => {
                 self.scrub();
-                self.damage_or_promote();
+                self.damage_next();
             }
             Operations::None => {}
             Operations::ChangeMembers => self.change_members(),

@@ -65,6 +65,9 @@ pub(super) struct Cluster {
     pub was_removed: BTreeSet<MemberId>,
     /// The host whose damage is not repaired yet.
     pub damaged: Option<usize>,
+    pub damages: u32,
+    /// See [`Cluster::has_wrong_data`]: the host, and until when.
+    pub wrong_data: Option<(usize, Micros)>,
     /// Members whose WAL was lost.
     pub lost_ids: BTreeSet<MemberId>,
     pub joined: u64,
@@ -126,6 +129,8 @@ impl Cluster {
             quota_settings: BTreeSet::new(),
             was_removed: BTreeSet::new(),
             damaged: None,
+            damages: 0,
+            wrong_data: None,
             lost_ids: BTreeSet::new(),
             joined: 0,
             removed: 0,
@@ -229,6 +234,7 @@ impl Cluster {
         };
         match event {
             Event::Start(host) => self.start(host),
+            Event::Lifecycle(host, started, action) => self.perform(host, started, *action),
             Event::Tick(host, incarnation) => self.tick(host, incarnation),
             Event::Work(host, incarnation, work) => {
                 self.with_member(host, Some(incarnation), |running, out| running.work(work, out))
@@ -278,7 +284,7 @@ impl Cluster {
                 *host
             }
             Event::Unreachable(host, ..) | Event::Unsent(host, ..) | Event::SnapshotSent(host, ..) => *host,
-            Event::Image(_, _, host, _) | Event::Probe(host, ..) => *host,
+            Event::Image(_, _, host, _) | Event::Probe(host, ..) | Event::Lifecycle(host, ..) => *host,
             _ => return Some(event),
         };
         match self.hosts[host].pause_remaining(self.now) {
@@ -291,20 +297,21 @@ impl Cluster {
     }
 
     fn start(&mut self, host: usize) {
-        if self.hosts[host].incarnation.is_some() || !self.hosts[host].is_member {
+        if self.hosts[host].is_up() || !self.hosts[host].is_member {
             return;
         }
         if self.options.fault_every > 0 && self.faults_ended_at.is_none() && self.rng.one_in(8) {
             let fault = self.rng.pick(&[world::sim::Fault::PowerCut, world::sim::Fault::Kill]);
             self.hosts[host].crash_within(60, fault, &mut self.rng);
         }
-        if self.damaged == Some(host) {
-            match self.heal_before_start(host) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(stop) => return self.handle_exit(host, &stop),
-            }
+        if self.options.has_damage {
+            self.begin_process(host);
+        } else {
+            self.start_member(host);
         }
+    }
+
+    pub fn start_member(&mut self, host: usize) {
         let started = self.hosts[host].start(self.now, &self.options, &mut self.rng);
         let (incarnation, member) = self.hosts[host]
             .incarnation

@@ -251,6 +251,7 @@ list! {
     tcp_retransmitted_segments_total: counter = "quorate_tcp_retransmitted_segments_total", "The total number of TCP segments retransmitted in this member's network namespace.";
     tcp_sent_segments_total: counter = "quorate_tcp_sent_segments_total", "The total number of TCP segments sent in this member's network namespace, without retransmissions.";
     unclean_start: gauge = "quorate_unclean_start", "1 if this member's previous process is known to have ended without a clean stop.";
+    state: gauge(&["state"]) = "quorate_state", "1 for this member's current state: confirming, catching-up, serving, unfit, quarantined, distrusted or draining.";
     unfit: gauge(&["cause"]) = "quorate_unfit", "1 while this member is unfit to serve clients for this cause.";
     watch_ahead_revisions: gauge = "quorate_watch_ahead_revisions", "The number of future revisions that the open watcher with the highest start revision will skip. A restore can cause this.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";

@@ -320,6 +320,10 @@ impl Incarnation {
         self.replicator.status()
     }
 
+    pub fn end_quarantine(&mut self) {
+        self.replicator.end_quarantine();
+    }
+
     pub fn is_idle(&self) -> bool {
         self.apply.is_idle() && self.log.is_idle() && self.compact.is_idle() && self.parts.duties.is_published()
     }

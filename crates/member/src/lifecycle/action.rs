@@ -1,0 +1,221 @@
+//! What the lifecycle asks of its driver, and what the driver reports.
+
+use std::time::Duration;
+
+use api::pb::raftpb;
+use api::{ClusterId, MemberId};
+use bytes::Bytes;
+
+use super::Status;
+use crate::bootstrap::repair::Identity;
+use crate::bootstrap::{Config, ExistingCluster};
+use crate::cluster::Member;
+use crate::repair::Quarantine;
+
+/// Each variant names the events that can be its result.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Open the data directory, and start the member: `Started`, `Empty` or `StartFailed`.
+    Start(Entry),
+    /// Wait this long, or until the member finds damage, and describe it: `Observed`.
+    Observe(Duration),
+    /// Drain the clients, and stop the member: `Done`.
+    Stop(End),
+    /// The process ends, with the driver's last error if this is `End::Failed`.
+    Exit(End),
+    /// Resolve `--initial-cluster`, which can need DNS: `Listed`.
+    List,
+    /// Wait, and then fetch the current status at each of these peer URLs: `Surveyed`.
+    Survey { after: Duration, urls: Vec<String> },
+    /// Check that `--backup-to` holds no history: `Done`.
+    CheckBackup,
+    /// Ask the leader to admit this process, or only whether it would: `Admitted`.
+    Ask { cluster: ExistingCluster, is_trial: bool },
+    /// Ask the leader at this peer URL to promote this learner: `Done`.
+    AskForPromotion(String),
+    /// Check that one of the witnesses has the donor's hash: `Done`.
+    CompareHashes {
+        cluster: ClusterId,
+        donor: String,
+        witnesses: Vec<String>,
+    },
+    /// Ask for a verified copy of the database: `Offered`.
+    RequestCopy {
+        cluster: ClusterId,
+        member: MemberId,
+        donor: String,
+    },
+    /// Fetch a part of that copy: `Fetched`. An empty part at its end releases it.
+    Fetch(Part),
+    /// Start a WAL segment, and take a disk snapshot in it: `Done`.
+    Checkpoint,
+    /// Run [`super::Storage::run`], which returns the event.
+    Store(Task),
+}
+
+/// How a member enters its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// By its data or, without `--auto-join`, by its flags.
+    Stored,
+    /// As an initial member.
+    Form {
+        initial_cluster: Vec<(String, String)>,
+        formation: u32,
+    },
+    /// As the unstarted member that this cluster lists.
+    Join(ExistingCluster),
+}
+
+impl Entry {
+    pub fn configure(self, config: &mut Config) {
+        match self {
+            Entry::Stored => {}
+            Entry::Form {
+                initial_cluster,
+                formation,
+            } => (config.initial_cluster, config.formation) = (initial_cluster, formation),
+            Entry::Join(cluster) => config.join(cluster),
+        }
+    }
+}
+
+/// Why a member stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// By a signal, or by the program that embeds it.
+    Requested,
+    Removed,
+    Failed,
+    /// Only the member stops, and the process continues.
+    Restart,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    pub cluster: ClusterId,
+    pub member: MemberId,
+    pub donor: String,
+    pub token: u64,
+    pub offset: u64,
+    pub length: u64,
+}
+
+/// An action on the member's files. The result is `Done`, unless another is named.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Task {
+    Record(Quarantine),
+    /// Delete the files of an earlier repair, and create one for this copy: `Room`.
+    BeginCopy {
+        offer: Box<Offer>,
+        is_running: bool,
+    },
+    /// `Room`.
+    WriteCopy(Bytes),
+    VerifyCopy,
+    DropCopy,
+    InstallCopy(Quarantine),
+    /// Record that this member has asked for its own replacement.
+    MarkReplacing,
+    SetAside(Quarantine),
+    /// Delete what an initial member has written without a confirmation.
+    DiscardUnconfirmed,
+}
+
+#[derive(Clone, Debug)]
+pub enum Event {
+    Started {
+        is_confirmed: bool,
+    },
+    /// There is no data, and `--auto-join` is set. Nothing was written.
+    Empty,
+    /// `None` if the failure shows no damage.
+    StartFailed(Option<Damage>),
+    Observed(Observation),
+    /// Each member's name with each of its peer URLs.
+    Listed(Vec<(String, String)>),
+    Surveyed(Survey),
+    /// The membership, which is empty after a trial.
+    Admitted(Result<Vec<Member>, String>),
+    Offered(Result<Offer, String>),
+    Fetched(Result<Bytes, String>),
+    /// The free space beside the database.
+    Room(Result<u64, String>),
+    Done(Result<(), String>),
+}
+
+/// Why a data directory cannot be opened.
+#[derive(Clone, Debug)]
+pub struct Damage {
+    pub found: Quarantine,
+    /// The disk reported an error, which proves damage only if it repeats.
+    pub is_read_error: bool,
+    /// `None` if the WAL is unusable too.
+    pub identity: Option<Identity>,
+}
+
+/// A running member.
+#[derive(Clone, Debug)]
+pub struct Observation {
+    pub cluster: ClusterId,
+    pub member: MemberId,
+    pub members: Vec<Member>,
+    pub leader: MemberId,
+    /// It has recently applied all that the cluster had committed.
+    pub is_current: bool,
+    pub is_fit: bool,
+    /// With the state of the files, which is read only for a quarantined member.
+    pub quarantine: Option<(Quarantine, Local)>,
+}
+
+/// The state of a member's files, from [`super::Storage::inspect`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Local {
+    /// Beside the database, once the files of an earlier repair are deleted. 0 if it cannot be read.
+    pub free_bytes: u64,
+    pub database_bytes: u64,
+    /// The WAL exists, and its disk has room for another segment.
+    pub can_extend_wal: bool,
+    pub since_last_repair: Option<Duration>,
+    /// See [`Task::MarkReplacing`].
+    pub is_replacing: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// The URLs at which nothing responds are left out.
+    pub responses: Vec<Response>,
+    /// The peer URLs of the members that have recently tried to open a Raft connection to this process.
+    pub callers: Vec<String>,
+    pub local: Local,
+}
+
+#[derive(Clone, Debug)]
+pub struct Response {
+    pub url: String,
+    pub status: Status,
+}
+
+/// A verified copy that a donor holds ready.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Offer {
+    pub token: u64,
+    pub size: u64,
+    /// The MsgSnap that would precede the copy.
+    pub message: raftpb::Message,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    Info,
+    Warning,
+    Error,
+}
+
+/// A line for the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Note {
+    pub level: Level,
+    pub message: &'static str,
+    pub fields: Vec<(&'static str, String)>,
+}

@@ -1,0 +1,334 @@
+//! The steps of a member without usable data under `--auto-join`. [`crate::join::next_step`] decides among them.
+//!
+//! Invariants:
+//!
+//! - Only responses that pass `identity` count, and each process counts once.
+//! - One member, the founder, draws the IDs of a new cluster, and the others take them from it.
+//! - A member with old data is admitted only if its cluster still lists it, or it has asked for the removal itself.
+//! - The leader is asked only if the disk has room for the cluster's database.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::ClusterId;
+
+use super::identity::{self, Context};
+use super::machine::{POLL_INTERVAL, Pending};
+use super::repair::{lack_of_room, room_for};
+use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
+use crate::bootstrap::{Config, ExistingCluster};
+use crate::join::{Answer, Data, Step, next_step};
+use crate::repair::{Quarantine, is_repeat};
+
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Listing an object store can cost money, and its result seldom changes.
+const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+enum Stage {
+    List,
+    Survey,
+    RecordRepeat,
+    CheckBackup,
+    Trial(ExistingCluster),
+    MarkReplacing(ExistingCluster),
+    Ask(ExistingCluster),
+    SetAside(ExistingCluster),
+}
+
+#[derive(Debug)]
+pub(super) struct Join {
+    stage: Stage,
+    /// With the resolved `--initial-cluster`, and the formation of the cluster if it is known.
+    config: Config,
+    /// `None` if the data directory is empty.
+    unusable: Option<Quarantine>,
+    has_recorded_repeat: bool,
+    accepted: Option<ClusterId>,
+    /// Unlisted members of that cluster. They stop calling once they have removed this member's former ID.
+    unlisted: BTreeSet<String>,
+    /// The URLs of the last survey, and when it began.
+    surveyed: BTreeSet<String>,
+    surveyed_at: Duration,
+    /// A cluster that has outgrown the list has until then to connect.
+    listens_until: Duration,
+}
+
+/// The responses that count, and why others do not.
+#[derive(Default)]
+struct Answers {
+    by_name: Vec<(String, Answer)>,
+    doubts: Vec<String>,
+    database_bytes: u64,
+}
+
+impl Join {
+    pub fn empty_for(&self) -> Option<u64> {
+        match (&self.unusable, &self.stage) {
+            (Some(_), _) | (_, Stage::List) => None,
+            _ => identity::listing(&self.config),
+        }
+    }
+
+    /// The other members of `--initial-cluster`, with their peer URLs.
+    fn listed(&self) -> BTreeMap<String, Vec<String>> {
+        let mut listed: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (name, url) in self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name) {
+            listed.entry(name.clone()).or_default().push(url.clone());
+        }
+        listed
+    }
+
+    /// The running cluster in a response, if it is the intended one. The error says why it is not.
+    fn accept(&mut self, response: &Response, is_listed: bool) -> Result<Option<Answer>, String> {
+        let status = &response.status;
+        // A member that has applied no entry yet knows nothing.
+        let Some(cluster) = status.cluster.clone().filter(|cluster| !cluster.members.is_empty()) else {
+            return Ok(None);
+        };
+        let context = Context {
+            is_listed,
+            accepted: self.accepted,
+        };
+        identity::check_cluster(&self.config, status, &cluster, context)?;
+        self.accepted = Some(cluster.cluster_id);
+        self.config.formation = identity::formation(&self.config, &cluster).unwrap_or(self.config.formation);
+        let has_run = cluster.members.iter().any(|member| !member.client_urls.is_empty());
+        Ok(Some(if status.is_current && has_run {
+            Answer::Current(cluster)
+        } else {
+            Answer::Member(cluster)
+        }))
+    }
+
+    fn answers(&mut self, survey: &Survey) -> Answers {
+        let (mut answers, mut counted) = (Answers::default(), BTreeSet::new());
+        let listed = self.listed();
+        let is_listed = |url: &String| listed.values().any(|urls| urls.contains(url));
+        // A responder that can prove its cluster also vouches for the other members of that cluster.
+        for response in &survey.responses {
+            let _ = self.accept(response, is_listed(&response.url));
+        }
+        let callers = survey.responses.iter().map(|response| &response.url).filter(|url| !is_listed(url));
+        let callers = callers.map(|url| (url.clone(), vec![url.clone()]));
+        for (name, urls) in listed.clone().into_iter().chain(callers) {
+            let Some(response) = survey.responses.iter().find(|response| urls.contains(&response.url)) else {
+                answers.by_name.push((name, Answer::Silent));
+                continue;
+            };
+            let (status, is_listed) = (&response.status, is_listed(&response.url));
+            let answer = match self.accept(response, is_listed) {
+                Ok(Some(_)) if status.member.is_some_and(|id| !counted.insert(id)) => Ok(Answer::Silent),
+                Ok(Some(answer)) => {
+                    answers.database_bytes = answers.database_bytes.max(status.database_bytes);
+                    self.unlisted.extend((!is_listed).then(|| response.url.clone()));
+                    Ok(answer)
+                }
+                Ok(None) if is_listed && status.empty_for.is_some() => {
+                    identity::check_empty(&self.config, &name, status).map(|()| Answer::Empty)
+                }
+                Ok(None) => Ok(Answer::Silent),
+                // Another cluster calls the address that one of its members had before. It has no claim to this one.
+                Err(_)
+                    if !is_listed && !status.cluster.iter().any(|it| identity::lists_this_member(&self.config, it)) =>
+                {
+                    continue;
+                }
+                Err(reason) => Err(format!("{name} {reason}")),
+            };
+            answers.doubts.extend(answer.clone().err());
+            answers.by_name.push((name, answer.unwrap_or(Answer::Silent)));
+        }
+        answers
+    }
+}
+
+impl Lifecycle {
+    pub(super) fn begin_join(&mut self, unusable: Option<Quarantine>) -> Action {
+        assert!(self.config.auto_join, "only --auto-join lets a member join on its own");
+        self.enter(Phase::Joining);
+        let join = Box::new(Join {
+            stage: Stage::List,
+            config: self.config.clone(),
+            unusable,
+            has_recorded_repeat: false,
+            accepted: None,
+            unlisted: BTreeSet::new(),
+            surveyed: BTreeSet::new(),
+            surveyed_at: self.now,
+            listens_until: self.now + self.config.election(),
+        });
+        self.advance(join, Stage::List, Action::List)
+    }
+
+    fn advance(&mut self, mut join: Box<Join>, stage: Stage, action: Action) -> Action {
+        join.stage = stage;
+        self.ask(Pending::Join(join), action)
+    }
+
+    pub(super) fn continue_join(&mut self, mut join: Box<Join>, event: Event) -> Action {
+        match (std::mem::replace(&mut join.stage, Stage::Survey), event) {
+            (Stage::List, Event::Listed(initial_cluster)) => {
+                join.config.initial_cluster = initial_cluster;
+                join.listens_until = self.now + self.config.election();
+                self.survey(join, Duration::ZERO, &[])
+            }
+            (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
+            (Stage::RecordRepeat, Event::Done(result)) => {
+                if let Err(reason) = result {
+                    self.note(Level::Error, "this member may repair itself after a day", [("reason", reason)]);
+                }
+                self.survey(join, Duration::ZERO, &[])
+            }
+            (Stage::CheckBackup, Event::Done(Ok(()))) => {
+                // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
+                join.config.formation = self.settings.random.max(1);
+                self.settings.random = self.settings.random.wrapping_add(1);
+                self.form(*join)
+            }
+            (Stage::CheckBackup, Event::Done(Err(reason))) => self.wait_to_join(join, reason, BACKUP_INTERVAL),
+            (Stage::Trial(cluster), Event::Admitted(Ok(_))) => {
+                self.advance(join, Stage::MarkReplacing(cluster), Action::Store(Task::MarkReplacing))
+            }
+            (Stage::MarkReplacing(cluster), Event::Done(Ok(()))) => self.ask_leader(join, cluster),
+            (Stage::Ask(cluster), Event::Admitted(Ok(members))) => {
+                self.admitted(join, ExistingCluster { members, ..cluster })
+            }
+            (Stage::SetAside(cluster), Event::Done(Ok(()))) => {
+                let path = self.config.member_dir().join("damaged").display().to_string();
+                self.note(Level::Warning, "moved the damaged files aside", [("path", path)]);
+                self.start(Entry::Join(cluster))
+            }
+            (_, Event::Admitted(Err(reason)) | Event::Done(Err(reason))) => {
+                self.wait_to_join(join, reason, REFUSAL_INTERVAL)
+            }
+            (stage, event) => panic!("{event:?} is no result of {stage:?}"),
+        }
+    }
+
+    fn survey(&mut self, mut join: Box<Join>, after: Duration, callers: &[String]) -> Action {
+        let listed = join.listed().into_values().flatten();
+        join.surveyed = listed.chain(join.unlisted.clone()).chain(callers.iter().cloned()).collect();
+        join.surveyed_at = self.now + after;
+        let urls = join.surveyed.iter().cloned().collect();
+        self.advance(join, Stage::Survey, Action::Survey { after, urls })
+    }
+
+    fn wait_to_join(&mut self, join: Box<Join>, reason: String, pause: Duration) -> Action {
+        self.wait(Level::Warning, "waiting to join a cluster", reason);
+        self.survey(join, pause, &[])
+    }
+
+    fn decide(&mut self, mut join: Box<Join>, survey: &Survey) -> Action {
+        let since_last_repair = survey.local.since_last_repair;
+        if let Some(found) = join.unusable.clone()
+            && is_repeat(since_last_repair)
+            && !std::mem::replace(&mut join.has_recorded_repeat, true)
+        {
+            // Without the record, the member would be replaced once the day has passed.
+            return self.advance(join, Stage::RecordRepeat, Action::Store(Task::Record(found)));
+        }
+        let answers = join.answers(survey);
+        let has_member = answers
+            .by_name
+            .iter()
+            .any(|(_, it)| matches!(it, Answer::Member(_) | Answer::Current(_)));
+        if !has_member && survey.callers.iter().any(|url| !join.surveyed.contains(url)) {
+            return self.survey(join, Duration::ZERO, &survey.callers);
+        }
+        let data = match join.unusable {
+            Some(_) => Data::Unusable { since_last_repair },
+            None => Data::None,
+        };
+        let step = next_step(&join.config, data, &answers.by_name);
+        let needed = room_for(answers.database_bytes);
+        match step {
+            Step::Wait(_) if !answers.doubts.is_empty() => {
+                self.wait_to_join(join, answers.doubts.join(". "), POLL_INTERVAL)
+            }
+            Step::Wait(reason) => self.wait_to_join(join, reason, POLL_INTERVAL),
+            Step::Form { is_first: true } => self.found(join),
+            Step::Form { is_first: false } => self.form(*join),
+            Step::Start(_) | Step::Ask(_) if survey.local.free_bytes < needed => {
+                let advice = if join.unusable.is_some() {
+                    ", or move its old data to another disk"
+                } else {
+                    ""
+                };
+                self.wait_to_join(join, lack_of_room(needed) + advice, REFUSAL_INTERVAL)
+            }
+            Step::Start(cluster) => self.admitted(join, cluster),
+            Step::Ask(cluster) => {
+                let is_current = answers.by_name.iter().any(|(_, answer)| matches!(answer, Answer::Current(_)));
+                self.apply(join, cluster, is_current, survey.local)
+            }
+        }
+    }
+
+    /// All listed members are empty. The one with the first name forms the cluster, and the others follow.
+    fn found(&mut self, join: Box<Join>) -> Action {
+        let founder = join.listed().into_keys().next().filter(|first| *first < self.config.name);
+        if join.surveyed_at < join.listens_until {
+            return self.survey(join, POLL_INTERVAL, &[]);
+        }
+        match founder {
+            Some(founder) => {
+                let reason =
+                    format!("all members are empty, and {founder} forms the cluster; if this lasts, read its log");
+                self.wait_to_join(join, reason, POLL_INTERVAL)
+            }
+            None => self.advance(join, Stage::CheckBackup, Action::CheckBackup),
+        }
+    }
+
+    fn form(&mut self, join: Join) -> Action {
+        assert!(join.unusable.is_none(), "a member that has had data forms no cluster");
+        self.note(Level::Info, "starting as an initial member of a new cluster", []);
+        self.start(Entry::Form {
+            initial_cluster: join.config.initial_cluster,
+            formation: join.config.formation,
+        })
+    }
+
+    fn apply(&mut self, join: Box<Join>, cluster: ExistingCluster, is_current: bool, local: Local) -> Action {
+        if join.unusable.is_none() || local.is_replacing {
+            return self.ask_leader(join, cluster);
+        }
+        let is_own = |member: &_| identity::is_at_own_url(&self.config, member) || member.name == self.config.name;
+        if cluster.members.iter().any(is_own) {
+            // The marker would let this member return after an operator's removal too. So it is written only once
+            // nothing else is in the way.
+            let action = Action::Ask {
+                cluster: cluster.clone(),
+                is_trial: true,
+            };
+            self.advance(join, Stage::Trial(cluster), action)
+        } else if is_current {
+            Action::Exit(End::Removed)
+        } else {
+            let reason = "its cluster does not list it, and has no quorum to confirm that".to_owned();
+            self.wait_to_join(join, reason, REFUSAL_INTERVAL)
+        }
+    }
+
+    fn ask_leader(&mut self, join: Box<Join>, cluster: ExistingCluster) -> Action {
+        assert_eq!(join.accepted, Some(cluster.cluster_id), "only the intended cluster is asked");
+        let action = Action::Ask {
+            cluster: cluster.clone(),
+            is_trial: false,
+        };
+        self.advance(join, Stage::Ask(cluster), action)
+    }
+
+    fn admitted(&mut self, join: Box<Join>, cluster: ExistingCluster) -> Action {
+        self.note(
+            Level::Info,
+            "joining the running cluster",
+            [("cluster-id", cluster.cluster_id.to_string())],
+        );
+        match join.unusable.clone() {
+            Some(found) => self.advance(join, Stage::SetAside(cluster), Action::Store(Task::SetAside(found))),
+            None => self.start(Entry::Join(cluster)),
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! A member's life, from its first start to its removal (`docs/internals/lifecycle.md`).
+//!
+//! [`Lifecycle`] is one state machine. It asks its driver for one [`Action`] at a time, and takes the result as an
+//! [`Event`]. `service` and `sim` each have a driver, and both leave the actions on files to [`Storage`]. A process can
+//! end between any two actions, so nothing that a later start needs is only in the machine.
+//!
+//! [`State`] is the result as everything else sees it, and [`policy`] says what each state means for a call.
+
+mod action;
+mod identity;
+mod join;
+mod machine;
+pub mod policy;
+mod repair;
+mod state;
+mod status;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+pub use action::{
+    Action, Damage, End, Entry, Event, Level, Local, Note, Observation, Offer, Part, Response, Survey, Task,
+};
+pub use machine::{Lifecycle, Settings};
+pub use state::{Health, Phase, State};
+pub use status::{Status, token_hash};
+pub use storage::{Storage, drop_obsolete_segments};

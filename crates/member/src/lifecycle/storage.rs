@@ -1,0 +1,161 @@
+//! The lifecycle's actions on a member's files, for both drivers. Each call can block on the disk.
+
+use std::io;
+use std::time::Duration;
+
+use wal::ReceivedDatabase;
+use world::DynDisk;
+
+use super::{Damage, Event, Local, Task};
+use crate::bootstrap::{self, Config, OpenError, Unconfirmed, repair};
+use crate::repair::{Evidence, Files, Quarantine};
+use crate::snapshot::Incoming;
+
+/// A copy of another member's database, under a temporary name. Dropping it deletes the file.
+struct Copy {
+    image: Incoming,
+    file: ReceivedDatabase,
+    is_verified: bool,
+}
+
+pub struct Storage {
+    disk: DynDisk,
+    config: Config,
+    files: Files,
+    copy: Option<Copy>,
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+impl Storage {
+    pub fn new(disk: &DynDisk, config: &Config) -> Storage {
+        Storage {
+            disk: disk.clone(),
+            config: config.clone(),
+            files: config.repair_files(disk),
+            copy: None,
+        }
+    }
+
+    /// `unix_time` is the time since the Unix epoch, as for [`Storage::run`].
+    pub fn inspect(&self, unix_time: Duration) -> Local {
+        let wal_dir = self.config.wal_dir();
+        let has_segment_room = |free| free >= self.config.wal_options.segment_bytes / 2;
+        Local {
+            free_bytes: self
+                .free_bytes()
+                .map_or(0, |free| free.saturating_add(self.files.reclaimable_bytes())),
+            database_bytes: self.files.file_bytes(&self.config.db_path()),
+            can_extend_wal: bootstrap::has_log(&self.disk, &self.config).unwrap_or(false)
+                && self.disk.free_bytes(&wal_dir).is_ok_and(has_segment_room),
+            since_last_repair: self.files.since_last_repair(unix_time),
+            is_replacing: self.files.is_replacing(),
+        }
+    }
+
+    /// Of the file system that has, or will have, the database.
+    fn free_bytes(&self) -> io::Result<u64> {
+        let directory = std::path::absolute(self.config.snap_dir())?;
+        let existing = directory.ancestors().find(|path| self.disk.exists(path).unwrap_or(false));
+        self.disk.free_bytes(existing.unwrap_or(&directory))
+    }
+
+    /// The damage that a failed startup shows, if any.
+    pub fn diagnose(&self, error: &OpenError) -> Option<Damage> {
+        let mut damage = Damage {
+            found: error.quarantine()?,
+            is_read_error: error.is_read_error(),
+            identity: None,
+        };
+        if damage.found.evidence == Evidence::Database && bootstrap::has_log(&self.disk, &self.config).ok()? {
+            match repair::identify(&self.disk, &self.config) {
+                Ok(identity) => damage.identity = Some(identity),
+                Err(error) => {
+                    damage.found = error.quarantine()?;
+                    damage.is_read_error |= error.is_read_error();
+                }
+            }
+        }
+        Some(damage)
+    }
+
+    pub fn run(&mut self, task: Task, unix_time: Duration) -> Event {
+        match task {
+            Task::Record(found) => Event::Done(self.files.record(&found, unix_time).map_err(|error| {
+                format!(
+                    "cannot record the quarantine in {}: {error}",
+                    self.files.quarantine_path().display()
+                )
+            })),
+            Task::BeginCopy { offer, is_running } => {
+                let begun = self.begin_copy(Incoming::of(&offer.message), offer.token, is_running);
+                Event::Room(begun.and_then(|()| self.free_bytes().map_err(text)))
+            }
+            Task::WriteCopy(part) => {
+                let written = self.copy.as_mut().expect("a copy was begun").file.write(&part);
+                Event::Room(written.map_err(text).and_then(|()| self.free_bytes().map_err(text)))
+            }
+            Task::VerifyCopy => {
+                let copy = self.copy.as_mut().expect("a copy was begun");
+                let verified = repair::verify(&self.disk, &self.config, &copy.image, &mut copy.file);
+                copy.is_verified = verified.is_ok();
+                Event::Done(verified.map_err(text))
+            }
+            Task::DropCopy => {
+                self.copy = None;
+                Event::Done(Ok(()))
+            }
+            Task::InstallCopy(found) => Event::Done(self.install_copy(&found, unix_time).map_err(text)),
+            Task::MarkReplacing => Event::Done(self.files.mark_replacing().map_err(|error| self.in_member_dir(error))),
+            Task::SetAside(found) => {
+                let moved = self.files.set_everything_aside(&found, unix_time);
+                Event::Done(moved.map_err(|error| self.in_member_dir(error)))
+            }
+            Task::DiscardUnconfirmed => {
+                let discarded = Unconfirmed::new(&self.disk, &self.config).discard_data();
+                Event::Done(discarded.map_err(|error| self.in_member_dir(error)))
+            }
+        }
+    }
+
+    fn in_member_dir(&self, error: io::Error) -> String {
+        self.config.disk_error()(error).to_string()
+    }
+
+    fn begin_copy(&mut self, image: Incoming, token: u64, is_running: bool) -> Result<(), String> {
+        assert!(self.copy.is_none(), "one copy at a time");
+        self.files.delete_earlier_files().map_err(text)?;
+        if !is_running {
+            // An interrupted repair can leave its copy. A running member may be installing one from its leader.
+            wal::snap::remove_databases_below(&self.disk, &self.config.snap_dir(), u64::MAX).map_err(text)?;
+        }
+        let file = ReceivedDatabase::begin(&self.disk, self.config.snap_dir(), image.index().0, token).map_err(text)?;
+        self.copy = Some(Copy {
+            image,
+            file,
+            is_verified: false,
+        });
+        Ok(())
+    }
+
+    fn install_copy(&mut self, found: &Quarantine, unix_time: Duration) -> Result<(), OpenError> {
+        let copy = self.copy.take().expect("a copy was begun");
+        assert!(copy.is_verified, "only a verified copy is installed");
+        repair::install_verified(&self.disk, &self.config, &copy.image, copy.file, found, unix_time)
+    }
+}
+
+/// Ends a [`super::Action::Checkpoint`]: deletes the unlocked WAL segments, except for the newest `keep` (0 keeps all).
+///
+/// # Errors
+/// A disk operation failed, or a startup would still refuse the WAL.
+pub fn drop_obsolete_segments(disk: &DynDisk, wal_dir: &std::path::Path, keep: usize) -> Result<(), String> {
+    wal::purge(disk, wal_dir, keep).map_err(text)?;
+    let names = wal::segments(disk, wal_dir).map_err(text)?;
+    match names.windows(2).find(|pair| pair[0].sequence + 1 != pair[1].sequence) {
+        Some(pair) => Err(format!("a WAL segment is missing; move {} and the earlier ones aside", pair[0])),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,220 @@
+//! The decisions that the simulator's clusters do not reach: other clusters, earlier releases and operators.
+
+use std::time::Duration;
+
+use api::methods::{METHODS, Method};
+use api::{ClusterId, MemberId};
+
+use super::policy::{Refusal, Treatment, treatment};
+use super::*;
+use crate::bootstrap::{Config, ExistingCluster, derive_ids, formation_of};
+use crate::cluster::Member;
+use crate::repair::{Evidence, Quarantine};
+
+const LATER: Duration = Duration::from_secs(10);
+
+fn url(name: &str) -> String {
+    format!("http://{name}:2380")
+}
+
+fn config(name: &str, listed: &[&str]) -> Config {
+    let mut config = Config::single(name, "data".into(), &url(name), "http://client:2379");
+    config.initial_cluster = listed.iter().map(|name| ((*name).to_owned(), url(name))).collect();
+    config.auto_join = true;
+    config
+}
+
+/// A process that has begun to join, and awaits its first survey.
+fn joining(config: &Config, first: Event) -> Lifecycle {
+    let settings = Settings {
+        repairs: true,
+        asks_for_promotion: true,
+        random: 77,
+        backup: None,
+    };
+    let mut lifecycle = Lifecycle::new(config.clone(), settings);
+    assert_eq!(lifecycle.step(Duration::ZERO, first), Action::List);
+    lifecycle.step(Duration::ZERO, Event::Listed(config.initial_cluster.clone()));
+    lifecycle
+}
+
+fn unusable() -> Event {
+    Event::StartFailed(Some(Damage {
+        found: Quarantine::new(Evidence::Wal, "a CRC differs"),
+        is_read_error: false,
+        identity: None,
+    }))
+}
+
+fn running(names: &[&str], token: Option<&str>) -> Status {
+    let member = |(name, id): (&&str, u64)| Member {
+        id,
+        name: (*name).to_owned(),
+        peer_urls: vec![url(name)],
+        client_urls: vec!["http://client".to_owned()],
+        is_learner: false,
+    };
+    Status {
+        token: token.map(token_hash),
+        cluster: Some(ExistingCluster {
+            cluster_id: ClusterId(9),
+            members: names.iter().zip(1..).map(member).collect(),
+            is_restored: false,
+        }),
+        is_current: true,
+        database_bytes: 1000,
+        ..Status::default()
+    }
+}
+
+fn empty(config: &Config) -> Status {
+    Status {
+        name: config.name.clone(),
+        token: Some(token_hash(&config.initial_cluster_token)),
+        empty_for: joining(config, Event::Empty).empty_for(),
+        ..Status::default()
+    }
+}
+
+const ROOMY: Local = Local {
+    free_bytes: 1250,
+    database_bytes: 0,
+    can_extend_wal: true,
+    since_last_repair: None,
+    is_replacing: false,
+};
+
+/// The first decision that is not another survey, if there is one soon.
+fn decide(lifecycle: &mut Lifecycle, responses: &[(&str, Status)], local: Local) -> Option<Action> {
+    let respond = |(name, status): &(&str, Status)| Response {
+        url: url(name),
+        status: status.clone(),
+    };
+    let survey = Survey {
+        responses: responses.iter().map(respond).collect(),
+        callers: Vec::new(),
+        local,
+    };
+    let mut actions = (0..3).map(|_| lifecycle.step(LATER, Event::Surveyed(survey.clone())));
+    actions.find(|action| !matches!(action, Action::Survey { .. }))
+}
+
+#[test]
+fn a_member_asks_only_the_cluster_that_it_was_meant_for() {
+    let ours = Some("etcd-cluster");
+    for (listed, members, token, reason) in [
+        (&["a", "b", "c"][..], &["a", "b", "c"][..], ours, ""),
+        (&["a", "b", "c"], &["b", "c"], ours, ""),
+        (&["a", "b", "c"], &["a", "b", "c"], Some("other"), "another --initial-cluster-token"),
+        (&["a", "b", "c"], &["a", "b", "c"], None, "etcd or an earlier release"),
+        (&["a", "b", "c"], &["b", "x", "y"], ours, "lacks most of its voters"),
+    ] {
+        let mut lifecycle = joining(&config("a", listed), Event::Empty);
+        let action = decide(&mut lifecycle, &[("b", running(members, token))], ROOMY);
+        assert_eq!(
+            matches!(action, Some(Action::Ask { .. })),
+            reason.is_empty(),
+            "{members:?} {token:?}"
+        );
+        assert!(lifecycle.reason().contains(reason), "{}", lifecycle.reason());
+    }
+}
+
+#[test]
+fn a_member_asks_only_if_the_database_would_fit() {
+    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
+    let local = Local { free_bytes: 1249, ..ROOMY };
+    let cluster = running(&["a", "b", "c"], Some("etcd-cluster"));
+    assert_eq!(decide(&mut lifecycle, &[("b", cluster)], local), None);
+    assert!(lifecycle.reason().contains("no room"), "{}", lifecycle.reason());
+}
+
+#[test]
+fn a_removed_member_returns_with_old_data_only_if_it_asked_for_the_removal() {
+    let (config, without) = (config("a", &["a", "b", "c"]), running(&["b", "c"], Some("etcd-cluster")));
+    let action = decide(&mut joining(&config, unusable()), &[("b", without.clone())], ROOMY);
+    assert_eq!(action, Some(Action::Exit(End::Removed)));
+    let local = Local {
+        is_replacing: true,
+        ..ROOMY
+    };
+    let action = decide(&mut joining(&config, unusable()), &[("b", without)], local);
+    assert!(matches!(action, Some(Action::Ask { is_trial: false, .. })), "{action:?}");
+}
+
+#[test]
+fn only_the_founder_forms_a_cluster_and_only_with_the_listed_processes() {
+    let [a, b, c] = ["a", "b", "c"].map(|name| config(name, &["a", "b", "c"]));
+    let other_list = config("c", &["a", "c"]);
+    for (own, responses, forms) in [
+        (&a, [("b", empty(&b)), ("c", empty(&c))], true),
+        (&b, [("a", empty(&a)), ("c", empty(&c))], false),
+        (&a, [("b", empty(&b)), ("c", empty(&b))], false),
+        (&a, [("b", empty(&b)), ("c", empty(&other_list))], false),
+    ] {
+        let action = decide(&mut joining(own, Event::Empty), &responses, ROOMY);
+        assert_eq!(action, forms.then_some(Action::CheckBackup), "{responses:?}");
+    }
+}
+
+#[test]
+fn a_formation_has_its_own_ids_which_prove_the_flags() {
+    let flags = config("a", &["a", "b", "c"]);
+    let formed = Config {
+        formation: 77,
+        ..config("b", &["a", "b", "c"])
+    };
+    let (member, cluster) = derive_ids(&formed).unwrap();
+    assert_ne!(cluster, derive_ids(&flags).unwrap().1);
+    assert_eq!(formation_of(&flags, cluster, [MemberId(5), member].into_iter()), Some(77));
+    let other = Config {
+        initial_cluster_token: "other".to_owned(),
+        ..flags
+    };
+    assert_eq!(formation_of(&other, cluster, [member].into_iter()), None);
+}
+
+#[test]
+fn a_read_error_is_damage_only_if_it_repeats() {
+    let Event::StartFailed(Some(damage)) = unusable() else {
+        unreachable!()
+    };
+    let failed = Event::StartFailed(Some(Damage {
+        is_read_error: true,
+        ..damage
+    }));
+    let settings = joining(&config("a", &["a"]), Event::Empty).settings;
+    let mut lifecycle = Lifecycle::new(config("a", &["a", "b", "c"]), settings);
+    assert_eq!(lifecycle.step(LATER, failed.clone()), Action::Start(Entry::Stored));
+    assert_eq!(lifecycle.step(LATER, failed), Action::List);
+}
+
+#[test]
+fn the_policy_follows_the_state() {
+    use Treatment::{Hold, Redirect, Refuse, Serve};
+    let serving = |health| State {
+        phase: Phase::Serving,
+        health,
+    };
+    for (health, method, is_serializable, expected) in [
+        (Health::Fit, Method::Put, false, Serve),
+        (Health::Unfit, Method::Put, false, Redirect),
+        (Health::Unfit, Method::Range, true, Serve),
+        (Health::Quarantined, Method::Range, false, Redirect),
+        (Health::Distrusted, Method::Range, true, Refuse(Refusal::Distrusted)),
+        (Health::Distrusted, Method::Status, false, Serve),
+    ] {
+        assert_eq!(
+            treatment(serving(health), false, method, || is_serializable),
+            expected,
+            "{health:?} {method:?}"
+        );
+    }
+    assert_eq!(
+        treatment(serving(Health::Fit), true, Method::Range, || false),
+        Refuse(Refusal::Learner)
+    );
+    for entry in METHODS {
+        assert_eq!(treatment(State::default(), false, entry.method, || true), Hold);
+    }
+}

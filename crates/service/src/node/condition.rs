@@ -1,0 +1,68 @@
+//! This member's `member::lifecycle::State`, which every request reads without a lock.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use member::lifecycle::{Health, Phase, State};
+use parking_lot::Mutex;
+
+use super::Node;
+
+/// kubeadm's startup probe runs every 10 s, after a delay of 10 s.
+const STARTUP_PROBE_TIME: Duration = Duration::from_secs(30);
+
+pub(super) struct Condition {
+    phase: AtomicU8,
+    health: AtomicU8,
+    /// Why the member waits. The lock also orders the updates of `health`.
+    reason: Mutex<String>,
+    /// When the member began to serve, if it was quarantined then.
+    served_in_quarantine_at: Mutex<Option<Duration>>,
+}
+
+impl Default for Condition {
+    fn default() -> Condition {
+        Condition {
+            phase: AtomicU8::new(Phase::CatchingUp as u8),
+            health: AtomicU8::new(Health::Fit as u8),
+            reason: Mutex::default(),
+            served_in_quarantine_at: Mutex::default(),
+        }
+    }
+}
+
+impl Node {
+    pub(crate) fn condition(&self) -> State {
+        State {
+            phase: Phase::ALL[usize::from(self.condition.phase.load(Ordering::Acquire))],
+            health: Health::ALL[usize::from(self.condition.health.load(Ordering::Acquire))],
+        }
+    }
+
+    /// See [`member::lifecycle::Lifecycle::reason`].
+    pub(crate) fn reason(&self) -> String {
+        self.condition.reason.lock().clone()
+    }
+
+    pub(crate) fn set_phase(&self, phase: Phase, reason: String) {
+        let before = self.condition();
+        if before.phase == Phase::CatchingUp && phase == Phase::Serving && before.is_quarantined() {
+            *self.condition.served_in_quarantine_at.lock() = Some(self.now());
+        }
+        self.condition.phase.store(phase as u8, Ordering::Release);
+        *self.condition.reason.lock() = reason;
+    }
+
+    /// Whether the member began to serve in quarantine, and so recently that a startup probe may not have seen it.
+    pub(crate) fn has_started_in_quarantine(&self) -> bool {
+        let served_at = *self.condition.served_in_quarantine_at.lock();
+        served_at.is_some_and(|at| self.now() < at + STARTUP_PROBE_TIME)
+    }
+
+    /// Call it after each change of the verdict or the quarantine.
+    pub(super) fn refresh_health(&self) {
+        let _ordered = self.condition.reason.lock();
+        let health = Health::of(self.progress().verdict(), self.watch_quarantine().borrow().as_ref());
+        self.condition.health.store(health as u8, Ordering::Release);
+    }
+}

@@ -1,0 +1,143 @@
+//! `/members/status`: who responds at a peer URL, and in which state (`docs/internals/peer-protocol.md#status`).
+
+use std::time::Duration;
+
+use api::{ClusterId, MemberId};
+use bytes::Bytes;
+use http::StatusCode;
+use member::bootstrap::ExistingCluster;
+use member::lifecycle::Status;
+use net::fetch::Call;
+use prost::Message;
+
+use super::calls::{Peers, cluster_header, members_from_json};
+use super::healing::{EMPTY, REPAIR_PATH};
+
+pub const STATUS_PATH: &str = "/members/status";
+
+/// The encoding of a [`Status`].
+#[derive(Clone, PartialEq, Message)]
+struct StatusMessage {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    state: String,
+    #[prost(string, tag = "3")]
+    reason: String,
+    #[prost(fixed64, optional, tag = "4")]
+    token: Option<u64>,
+    #[prost(fixed64, optional, tag = "5")]
+    empty_for: Option<u64>,
+    #[prost(fixed64, optional, tag = "6")]
+    member: Option<u64>,
+    #[prost(fixed64, optional, tag = "7")]
+    cluster: Option<u64>,
+    /// The body of `/members`.
+    #[prost(bytes = "bytes", tag = "8")]
+    members: Bytes,
+    #[prost(bool, tag = "9")]
+    is_restored: bool,
+    #[prost(bool, tag = "10")]
+    is_current: bool,
+    #[prost(bool, tag = "11")]
+    is_quarantined: bool,
+    #[prost(bool, tag = "12")]
+    offers_copy: bool,
+    #[prost(bool, tag = "13")]
+    is_verified: bool,
+    #[prost(uint64, tag = "14")]
+    database_bytes: u64,
+}
+
+/// `members` is the JSON of the members in `status.cluster`.
+pub fn encode(status: Status, members: Bytes) -> Bytes {
+    let message = StatusMessage {
+        name: status.name,
+        state: status.state,
+        reason: status.reason,
+        token: status.token,
+        empty_for: status.empty_for,
+        member: status.member.map(|id| id.0),
+        cluster: status.cluster.as_ref().map(|cluster| cluster.cluster_id.0),
+        members,
+        is_restored: status.cluster.is_some_and(|cluster| cluster.is_restored),
+        is_current: status.is_current,
+        is_quarantined: status.is_quarantined,
+        offers_copy: status.offers_copy,
+        is_verified: status.is_verified,
+        database_bytes: status.database_bytes,
+    };
+    message.encode_to_vec().into()
+}
+
+fn decode(body: Bytes) -> Option<Status> {
+    let message = StatusMessage::decode(body).ok()?;
+    let cluster = match message.cluster {
+        Some(id) => Some(ExistingCluster {
+            cluster_id: ClusterId(id),
+            members: members_from_json(&message.members).ok()?,
+            is_restored: message.is_restored,
+        }),
+        None => None,
+    };
+    Some(Status {
+        name: message.name,
+        state: message.state,
+        reason: message.reason,
+        token: message.token,
+        empty_for: message.empty_for,
+        member: message.member.map(MemberId),
+        cluster,
+        is_current: message.is_current,
+        is_quarantined: message.is_quarantined,
+        offers_copy: message.offers_copy,
+        is_verified: message.is_verified,
+        database_bytes: message.database_bytes,
+    })
+}
+
+impl Peers {
+    /// `None` if nothing responds that could be a member.
+    pub(crate) async fn status(&self, url: &str, timeout: Duration) -> Option<Status> {
+        let response = self.request(url, &Call::get(STATUS_PATH), timeout).await.ok()?;
+        match response.status {
+            StatusCode::OK => decode(response.body),
+            StatusCode::NOT_FOUND => self.infer_status(url, timeout).await,
+            // An earlier release that waits to join. It shows neither its name nor its flags.
+            _ if response.headers.contains_key(EMPTY) => Some(Status {
+                empty_for: Some(0),
+                ..Status::default()
+            }),
+            _ => None,
+        }
+    }
+
+    /// For etcd and earlier releases.
+    async fn infer_status(&self, url: &str, timeout: Duration) -> Option<Status> {
+        let id = self.members(url, timeout).await.ok()?.id;
+        let mut call = Call::get(REPAIR_PATH);
+        call.headers = cluster_header(id);
+        // Both requests succeed only after a linearizable read.
+        let repair = self.request(url, &call, timeout).await.map(|response| response.status).ok();
+        let offers_copy = repair == Some(StatusCode::OK);
+        let is_current =
+            offers_copy || repair == Some(StatusCode::NOT_FOUND) && self.downgrade_enabled(url, timeout).await.is_ok();
+        let cluster = self.members(url, timeout).await.ok().filter(|remote| remote.id == id)?;
+        let listed = cluster.members.iter().find(|member| member.peer_urls.iter().any(|at| at == url));
+        let mut member = None;
+        if let Some(listed) = listed {
+            member = self
+                .probe_incarnation(url, id, listed.id(), timeout)
+                .await
+                .ok()?
+                .map(|_| listed.id());
+        }
+        Some(Status {
+            member,
+            cluster: Some(cluster.into()),
+            is_current,
+            offers_copy,
+            ..Status::default()
+        })
+    }
+}

@@ -1,0 +1,209 @@
+//! Carries out the actions of `member::lifecycle` that neither start nor stop the member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{ClusterId, MemberId};
+use config::startup::Prepared;
+use futures_util::future::join_all;
+use member::bootstrap::ExistingCluster;
+use member::fitness::Verdict;
+use member::lifecycle::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
+use parking_lot::Mutex;
+use prost::Message;
+
+use super::RunError;
+use super::open::{pairs, unix_time};
+use super::running::RunningMember;
+use super::waiting::Waiting;
+use crate::peer_client::Peers;
+use crate::peer_client::calls::members_from_json;
+use crate::peer_client::healing::{self, IMAGE_PATH, JoinRequest, MemberRequest, PROMOTE_PATH, REPAIR_PATH};
+
+/// The donor verifies its whole database first, and a hash reads all of it.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Everything that the actions work on.
+pub struct Process {
+    pub prepared: Prepared,
+    pub peers: Peers,
+    pub storage: Arc<Mutex<Storage>>,
+    /// See [`healing::APPLICANT`].
+    pub applicant: u64,
+    pub member: Option<RunningMember>,
+    /// Whenever no member listens.
+    pub waiting: Option<Waiting>,
+}
+
+impl Process {
+    /// # Errors
+    /// `--initial-cluster` cannot be resolved.
+    pub async fn perform(&self, action: Action) -> Result<Event, RunError> {
+        Ok(match action {
+            Action::Start(_) | Action::Stop(_) | Action::Exit(_) => unreachable!("the driver carries out {action:?}"),
+            Action::Observe(after) => Event::Observed(self.observe(after).await),
+            Action::List => Event::Listed(pairs(&self.prepared.configured_cluster()?)),
+            Action::Survey { after, urls } => Event::Surveyed(self.survey(after, urls).await),
+            Action::CheckBackup => Event::Done(self.check_backup().await),
+            Action::Ask { cluster, is_trial } => Event::Admitted(self.ask(&cluster, is_trial).await),
+            Action::AskForPromotion(url) => {
+                let node = &self.running().node;
+                let asked = self.post(
+                    &url,
+                    node.cluster_id(),
+                    PROMOTE_PATH,
+                    about(node.member_id()),
+                    node.limits().request_timeout,
+                );
+                Event::Done(asked.await.map(drop))
+            }
+            Action::CompareHashes { cluster, donor, witnesses } => {
+                Event::Done(self.compare_hashes(cluster, &donor, &witnesses).await)
+            }
+            Action::RequestCopy { cluster, member, donor } => {
+                let body = self.post(&donor, cluster, REPAIR_PATH, about(member), SCAN_TIMEOUT).await;
+                let offer = body.and_then(|body| healing::Offer::decode(body).map_err(|error| error.to_string()));
+                Event::Offered(offer.map(|healing::Offer { token, size, message }| Offer { token, size, message }))
+            }
+            Action::Fetch(part) => Event::Fetched(self.fetch(part).await),
+            Action::Checkpoint => Event::Done(self.running().checkpoint().await),
+            Action::Store(task) => self.with_storage(|storage| storage.run(task, unix_time())).await,
+        })
+    }
+
+    fn running(&self) -> &RunningMember {
+        self.member.as_ref().expect("the lifecycle has started the member")
+    }
+
+    pub async fn with_storage<T: Send + 'static>(&self, work: impl FnOnce(&mut Storage) -> T + Send + 'static) -> T {
+        let storage = self.storage.clone();
+        let done = tokio::task::spawn_blocking(move || work(&mut storage.lock()));
+        done.await.expect("a panic ends the process")
+    }
+
+    async fn observe(&self, after: Duration) -> Observation {
+        let node = &self.running().node;
+        let mut state = node.watch_quarantine();
+        let _ = tokio::time::timeout(after, state.changed()).await;
+        node.notice_damage();
+        let found = state.borrow().clone();
+        let quarantine = match found {
+            Some(found) => Some((found, self.with_storage(|storage| storage.inspect(unix_time())).await)),
+            None => None,
+        };
+        let progress = node.progress();
+        Observation {
+            cluster: node.cluster_id(),
+            member: node.member_id(),
+            members: node.cluster().members(),
+            leader: MemberId(progress.leader()),
+            is_current: progress.current_at().is_some_and(|at| node.now() < at + 2 * node.limits().election),
+            is_fit: progress.verdict() == Verdict::Fit,
+            quarantine,
+        }
+    }
+
+    async fn survey(&self, after: Duration, urls: Vec<String>) -> Survey {
+        tokio::time::sleep(after).await;
+        // A member waits for one election timeout for its read index.
+        let timeout = self.prepared.config.election() + Duration::from_secs(1);
+        let ask = async |url: String| {
+            let status = self.peers.status(&url, timeout).await?;
+            Some(Response { url, status })
+        };
+        Survey {
+            responses: join_all(urls.into_iter().map(ask)).await.into_iter().flatten().collect(),
+            callers: self.waiting.as_ref().map_or_else(Vec::new, Waiting::callers),
+            local: self.with_storage(|storage| storage.inspect(unix_time())).await,
+        }
+    }
+
+    /// Empty members beside a backup have lost their data, and must not serve an empty cluster in its place.
+    async fn check_backup(&self) -> Result<(), String> {
+        let config = &self.prepared.config;
+        if config.backup_to.is_empty() {
+            return Ok(());
+        }
+        let target = config.backup_target()?.with_history(None);
+        let shown = target.to_string();
+        let listed = tokio::task::spawn_blocking(move || target.dirs())
+            .await
+            .map_err(|error| error.to_string())?;
+        let dirs = listed.map_err(|error| format!("all members are empty, but {shown} cannot be listed: {error}"))?;
+        if dirs.iter().any(|name| backup::HistoryName::parse(name).is_some()) {
+            return Err(format!(
+                "all members are empty, but {shown} holds a backup. Stop them, and run etcdutl snapshot restore {shown} for \
+                 each; or choose another --backup-to for an empty cluster"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn ask(&self, cluster: &ExistingCluster, is_trial: bool) -> Result<Vec<member::cluster::Member>, String> {
+        let config = &self.prepared.config;
+        let request = JoinRequest {
+            name: config.name.clone(),
+            peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
+            applicant: self.applicant.to_string(),
+            is_trial,
+            has_checked_cluster: true,
+        };
+        let members = self.peers.ask_to_join(cluster, &request, config.request_timeout()).await?;
+        if is_trial {
+            return Ok(Vec::new());
+        }
+        members_from_json(&members).map_err(|error| error.to_string())
+    }
+
+    async fn compare_hashes(&self, cluster: ClusterId, donor: &str, witnesses: &[String]) -> Result<(), String> {
+        let unanswered = |_| format!("{donor} does not give its hash; check its log");
+        let own = self.peers.hash_kv(donor, cluster, 0, SCAN_TIMEOUT).await.map_err(unanswered)?;
+        for witness in witnesses {
+            // After this read index, the witness has the donor's revision.
+            self.peers.status(witness, self.prepared.config.request_timeout()).await;
+            let other = self.peers.hash_kv(witness, cluster, own.header.revision, SCAN_TIMEOUT).await;
+            if other.is_ok_and(|other| (other.hash, other.compact_revision) == (own.hash, own.compact_revision)) {
+                return Ok(());
+            }
+        }
+        Err(format!(
+            "no other voter confirms the hash of {donor}; if this lasts, run etcdctl endpoint hashkv --cluster, and \
+             replace this member once you know which data is correct"
+        ))
+    }
+
+    async fn fetch(&self, part: Part) -> Result<bytes::Bytes, String> {
+        let request = MemberRequest {
+            member: part.member.0,
+            token: part.token,
+            offset: part.offset,
+            length: part.length,
+        };
+        let timeout = if part.length == 0 {
+            self.prepared.config.election()
+        } else {
+            PART_TIMEOUT
+        };
+        self.post(&part.donor, part.cluster, IMAGE_PATH, request, timeout).await
+    }
+
+    async fn post(
+        &self,
+        url: &str,
+        cluster: ClusterId,
+        path: &str,
+        request: MemberRequest,
+        timeout: Duration,
+    ) -> Result<bytes::Bytes, String> {
+        let response = self.peers.post_healing(url, cluster, path, &request, timeout).await;
+        response.map_err(|error| error.to_string())
+    }
+}
+
+fn about(member: MemberId) -> MemberRequest {
+    MemberRequest {
+        member: member.0,
+        ..MemberRequest::default()
+    }
+}

@@ -1,0 +1,276 @@
+//! Drives `member::lifecycle`: starts and stops the member, and shows its state on the ports.
+
+use std::hash::{BuildHasher, RandomState};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use config::startup::Prepared;
+use config::{Feature, InitialCluster};
+use http::{HeaderMap, HeaderValue};
+use member::bootstrap::OpenError;
+use member::lifecycle::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
+use parking_lot::Mutex;
+use telemetry::log::{self, field};
+use tokio::sync::{mpsc, watch};
+
+use super::actions::Process;
+use super::open::{self, Sockets};
+use super::running::{Notice, RunningMember};
+use super::waiting::{Shown, Waiting};
+use super::{RunError, Stage, assemble};
+use crate::peer_client::Peers;
+use crate::peer_client::healing::APPLICANT;
+use crate::peer_client::secret::SECRET_HASH;
+
+/// How one call of [`Driver::run`] has ended.
+pub enum Ended {
+    /// The member has stopped, and its tasks must end with their runtime before the next call.
+    Member,
+    Process,
+}
+
+pub struct Driver<'a> {
+    lifecycle: Lifecycle,
+    process: Process,
+    /// Bound once, so that no port closes during a repair. `None` once the process is ending.
+    sockets: Option<Sockets>,
+    shown: watch::Sender<Shown>,
+    notices: Option<mpsc::UnboundedReceiver<Notice>>,
+    /// Why the member last failed to start.
+    failure: Option<RunError>,
+    has_stopped_member: bool,
+    has_served: bool,
+    started: Instant,
+    is_healing: &'a AtomicBool,
+}
+
+impl<'a> Driver<'a> {
+    pub fn new(prepared: &Prepared, sockets: Sockets, is_healing: &'a AtomicBool) -> Driver<'a> {
+        let config = &prepared.config;
+        let mut member_config = open::member_config(prepared, None);
+        // A repair may need these addresses, although a member with a WAL ignores the flag.
+        member_config.initial_cluster =
+            open::pairs(&InitialCluster::parse(&config.initial_cluster).unwrap_or_default());
+        let applicant = RandomState::new().hash_one(&config.name);
+        let backup = config.backup_target().ok().filter(|_| !config.backup_to.is_empty());
+        let settings = Settings {
+            repairs: config.feature_gates.is_enabled(Feature::SelfRepair),
+            asks_for_promotion: config.auto_join && !config.standby,
+            random: (applicant >> 32) as u32,
+            backup: backup.map(|target| target.to_string()),
+        };
+        Driver {
+            process: Process {
+                prepared: prepared.clone(),
+                peers: Peers::of(prepared),
+                storage: Arc::new(Mutex::new(Storage::new(&open::disk(config), &member_config))),
+                applicant,
+                member: None,
+                waiting: None,
+            },
+            lifecycle: Lifecycle::new(member_config, settings),
+            sockets: Some(sockets),
+            shown: watch::Sender::default(),
+            notices: None,
+            failure: None,
+            has_stopped_member: false,
+            has_served: false,
+            started: Instant::now(),
+            is_healing,
+        }
+    }
+
+    /// # Errors
+    /// The member cannot start.
+    pub async fn run(
+        &mut self,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+        report: &mut impl FnMut(Stage),
+    ) -> Result<Ended, RunError> {
+        let mut action = if self.has_stopped_member {
+            // Its connections belonged to the last runtime.
+            self.process.peers = Peers::of(&self.process.prepared);
+            self.step(Event::Done(Ok(())))
+        } else {
+            self.publish();
+            self.listen_without_member()?;
+            Action::Start(Entry::Stored)
+        };
+        loop {
+            let outcome = match action {
+                Action::Start(entry) => tokio::select! {
+                    event = self.start(entry) => Ok(event?),
+                    // A start can wait indefinitely: for discovery, or for another process's lock.
+                    () = &mut stop => Err(End::Requested),
+                },
+                Action::Stop(end) => return self.stop(end).await.map(|()| Ended::Member),
+                Action::Exit(end) => return self.exit(end),
+                action => self.perform(action, stop.as_mut(), report).await?,
+            };
+            action = match outcome {
+                Ok(event) => self.step(event),
+                Err(end) => {
+                    let action = self.lifecycle.interrupt(end);
+                    self.publish();
+                    action
+                }
+            };
+        }
+    }
+
+    fn step(&mut self, event: Event) -> Action {
+        let action = self.lifecycle.step(self.started.elapsed(), event);
+        self.publish();
+        action
+    }
+
+    fn publish(&mut self) {
+        publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
+    }
+
+    /// Returns the action's result, or why it was abandoned.
+    async fn perform(
+        &mut self,
+        action: Action,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+        report: &mut impl FnMut(Stage),
+    ) -> Result<Result<Event, End>, RunError> {
+        let mut performing = pin!(self.process.perform(action));
+        loop {
+            let notice = tokio::select! {
+                event = &mut performing => return Ok(Ok(event?)),
+                () = &mut stop => return Ok(Err(End::Requested)),
+                Some(notice) = async { self.notices.as_mut()?.recv().await } => notice,
+            };
+            let is_ready = matches!(notice, Notice::Ready);
+            match notice {
+                Notice::Confirmed => self.lifecycle.confirm(),
+                Notice::Ready => self.lifecycle.serve(),
+                Notice::Removed => return Ok(Err(End::Removed)),
+                Notice::Failed(error @ RunError::Open(_)) => {
+                    self.failure = Some(error);
+                    return Ok(Err(End::Failed));
+                }
+                Notice::Failed(error) => return Err(error),
+            }
+            publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
+            if let Some(member) = self.process.member.as_ref().filter(|_| is_ready) {
+                log::info("ready to serve client requests", &[]);
+                member.serve_clients();
+                self.has_served = true;
+                report(Stage::Ready);
+            }
+        }
+    }
+
+    fn listen_without_member(&mut self) -> Result<(), RunError> {
+        let sockets = self.sockets.as_ref().expect("the process continues");
+        self.process.waiting = Some(Waiting::start(sockets, &self.process.prepared, &self.shown.subscribe())?);
+        Ok(())
+    }
+
+    async fn start(&mut self, entry: Entry) -> Result<Event, RunError> {
+        let opened = match open::open(&self.process.prepared, &self.process.peers, entry).await {
+            Ok(Some(opened)) => opened,
+            Ok(None) => return Ok(Event::Empty),
+            Err(RunError::Open(error)) => {
+                let damage = self.process.storage.lock().diagnose(&error);
+                self.failure = Some(error.into());
+                return Ok(Event::StartFailed(damage));
+            }
+            Err(error) => return Err(error),
+        };
+        let limiter = open::connection_limiter()?;
+        let assembled = assemble::assemble(opened)?;
+        let is_confirmed = assembled.unconfirmed.is_none();
+        let sockets = self.sockets.as_ref().expect("the process continues").try_clone()?;
+        self.process.waiting = None;
+        let member = RunningMember::start(assembled, sockets, limiter).await?;
+        self.notices = Some(member.notices());
+        self.process.member = Some(member);
+        Ok(Event::Started { is_confirmed })
+    }
+
+    async fn stop(&mut self, end: End) -> Result<(), RunError> {
+        let member = self.process.member.take().expect("the lifecycle has started the member");
+        self.notices = None;
+        let is_final = matches!(end, End::Requested | End::Removed);
+        if is_final {
+            // The ports close with the member's listeners, so that clients and peers turn elsewhere at once.
+            self.sockets = None;
+        }
+        match (std::mem::take(&mut self.has_served), end) {
+            (true, End::Removed) => member.drain_after_removal().await,
+            // Clients are still served during the transfer.
+            (true, _) => member.node.retire().await,
+            (false, _) => {}
+        }
+        member.node.begin_leaving();
+        if !is_final {
+            self.listen_without_member()?;
+        }
+        member.shut_down().await;
+        self.process.prepared.member_initialized = true;
+        self.process.prepared.config.force_new_cluster = false;
+        self.has_stopped_member = true;
+        Ok(())
+    }
+
+    fn exit(&mut self, end: End) -> Result<Ended, RunError> {
+        match end {
+            End::Failed => Err(self.failure.take().expect("a start has failed")),
+            End::Removed if self.lifecycle.phase() == Phase::Joining => Err(OpenError::Removed(
+                "this member's data is unusable, and its cluster has removed it. To let it join again, move its data \
+                 directory aside"
+                    .to_owned(),
+            )
+            .into()),
+            _ => Ok(Ended::Process),
+        }
+    }
+
+    /// Stops a member that is still running, and closes the ports.
+    pub fn close(&mut self) {
+        (self.process.member, self.process.waiting, self.sockets) = (None, None, None);
+    }
+}
+
+/// Logs what the lifecycle has noted, and passes its state to all that show it.
+fn publish(lifecycle: &mut Lifecycle, process: &Process, shown: &watch::Sender<Shown>, is_healing: &AtomicBool) {
+    for note in lifecycle.take_notes() {
+        let fields: Vec<_> = note.fields.into_iter().map(|(name, value)| field(name, value)).collect();
+        match note.level {
+            Level::Info => log::info(note.message, &fields),
+            Level::Warning => log::warn(note.message, &fields),
+            Level::Error => log::error(note.message, &fields),
+        }
+    }
+    let (phase, config) = (lifecycle.phase(), &process.prepared.config);
+    let mut heals = matches!(phase, Phase::Joining | Phase::Repairing);
+    if let Some(RunningMember { node, .. }) = &process.member {
+        node.progress().hold_snapshots(lifecycle.holds_snapshots());
+        node.set_phase(phase, lifecycle.reason());
+        heals |= node.condition().is_quarantined();
+    }
+    // The start and the catching up that follow are part of it.
+    is_healing.fetch_or(heals, Ordering::Relaxed);
+    let header = match phase {
+        Phase::Joining => Some((APPLICANT, HeaderValue::from(process.applicant))),
+        Phase::Repairing => Some((SECRET_HASH, process.peers.secret_hash())),
+        _ => None,
+    };
+    shown.send_replace(Shown {
+        phase,
+        status: Status {
+            name: config.name.clone(),
+            state: phase.name().to_owned(),
+            reason: lifecycle.reason(),
+            token: Some(token_hash(&config.initial_cluster_token)),
+            empty_for: lifecycle.empty_for(),
+            ..Status::default()
+        },
+        headers: HeaderMap::from_iter(header),
+    });
+}
