@@ -348,11 +348,10 @@ impl Applier {
             || self.bytes_since_snapshot > self.parts.snapshot_bytes
             || self.snapshot_forced
             || (self.snapshot_at.0 + 1..=index.0).contains(&self.parts.progress.wanted_snapshot());
-        if !due
-            || self.parts.progress.holds_snapshots()
-            || index <= self.snapshot_at
-            || index > self.parts.consistent_index
-        {
+        // A donor that hangs must not let the WAL fill the disk. The repair begins again if a snapshot overtakes its copy.
+        let is_held = self.parts.progress.holds_snapshots()
+            && self.bytes_since_snapshot < self.parts.snapshot_bytes.saturating_mul(4).max(self.parts.backend.size());
+        if !due || is_held || index <= self.snapshot_at || index > self.parts.consistent_index {
             return;
         }
         self.snapshot_at = index;

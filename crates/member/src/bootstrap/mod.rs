@@ -400,20 +400,23 @@ pub fn has_log(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     Ok(wal::exists(disk, &config.wal_dir())?)
 }
 
-/// Whether this member has no WAL, no interrupted repair, and no database other than that of an interrupted first start.
+/// Whether this member has no WAL, no interrupted replacement, and no database other than that of an interrupted first start.
 ///
 /// # Errors
-/// A directory cannot be read.
+/// The disk has failed, so that is unknown. If that counted as data, the startup would create a new cluster.
 pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
-    if has_log(disk, config)? || database::exists(disk, &config.repair_files(disk).quarantine_path())? {
+    let quarantine = config.repair_files(disk).quarantine().map_err(config.disk_error())?;
+    if has_log(disk, config)? || quarantine.is_some_and(|found| found.evidence == Evidence::Wal) {
         return Ok(false);
     }
-    let is_unused = || {
-        database::file(disk, config)
-            .open()
-            .is_ok_and(|(backend, _)| backend.consistent_index().0 == 0)
-    };
-    Ok(!database::exists(disk, &config.db_path())? || is_unused())
+    if !database::exists(disk, &config.db_path())? {
+        return Ok(true);
+    }
+    match database::file(disk, config).open().map_err(OpenError::from) {
+        Ok((backend, _)) => Ok(backend.consistent_index().0 == 0),
+        Err(error) if error.evidence().is_some() && !error.is_read_error() => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {

@@ -137,7 +137,7 @@ pub enum Event {
     Surveyed(Survey),
     /// The membership, which is empty after a trial.
     Admitted(Result<Vec<Member>, String>),
-    Offered(Result<Offer, String>),
+    Offered(Result<Box<Offer>, String>),
     Fetched(Result<Bytes, String>),
     /// The free space beside the database.
     Room(Result<u64, String>),

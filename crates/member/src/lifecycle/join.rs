@@ -59,7 +59,8 @@ pub(super) struct Join {
 struct Answers {
     by_name: Vec<(String, Answer)>,
     doubts: Vec<String>,
-    database_bytes: u64,
+    /// `None` if only etcd and earlier releases respond.
+    database_bytes: Option<u64>,
 }
 
 impl Join {
@@ -120,7 +121,8 @@ impl Join {
             let answer = match self.accept(response, is_listed) {
                 Ok(Some(_)) if status.member.is_some_and(|id| !counted.insert(id)) => Ok(Answer::Silent),
                 Ok(Some(answer)) => {
-                    answers.database_bytes = answers.database_bytes.max(status.database_bytes);
+                    answers.database_bytes =
+                        answers.database_bytes.max(Some(status.database_bytes).filter(|size| *size > 0));
                     self.unlisted.extend((!is_listed).then(|| response.url.clone()));
                     Ok(answer)
                 }
@@ -241,12 +243,12 @@ impl Lifecycle {
             None => Data::None,
         };
         let step = next_step(&join.config, data, &answers.by_name);
-        let needed = room_for(answers.database_bytes);
+        let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
-            Step::Wait(_) if !answers.doubts.is_empty() => {
-                self.wait_to_join(join, answers.doubts.join(". "), POLL_INTERVAL)
+            Step::Wait(reason) => {
+                let reasons: Vec<String> = answers.doubts.into_iter().chain([reason]).collect();
+                self.wait_to_join(join, reasons.join(". Also, "), POLL_INTERVAL)
             }
-            Step::Wait(reason) => self.wait_to_join(join, reason, POLL_INTERVAL),
             Step::Form { is_first: true } => self.found(join),
             Step::Form { is_first: false } => self.form(*join),
             Step::Start(_) | Step::Ask(_) if survey.local.free_bytes < needed => {

@@ -47,6 +47,7 @@ enum Stage {
     Release,
     Verify,
     CheckQuorum,
+    CheckWal,
     Stop,
     Install,
     /// After a failure.
@@ -210,7 +211,7 @@ impl Lifecycle {
                     asked_at: self.now,
                 });
                 let task = Task::BeginCopy {
-                    offer: Box::new(offer),
+                    offer,
                     is_running: self.phase().has_member(),
                 };
                 self.proceed(repair, Stage::Download, Action::Store(task))
@@ -233,6 +234,16 @@ impl Lifecycle {
                 repair.patient_until = self.now + self.config.request_timeout();
                 let action = repair.survey(Duration::ZERO);
                 self.proceed(repair, Stage::CheckQuorum, action)
+            }
+            (Stage::CheckWal, Event::Observed(seen)) => {
+                // The scrubber may have found more during the download. With a damaged WAL, the member could not restart.
+                if seen.quarantine.is_some_and(|(found, _)| found.evidence == Evidence::Wal) {
+                    return self.proceed(repair, Stage::Drop, Action::Store(Task::DropCopy));
+                }
+                let evidence = repair.found.evidence.name().to_owned();
+                self.note(Level::Warning, "restarting this member to repair it", [("evidence", evidence)]);
+                self.enter(Phase::Draining);
+                self.proceed(repair, Stage::Stop, Action::Stop(End::Restart))
             }
             (Stage::Verify | Stage::Stop, Event::Done(Ok(()))) => {
                 self.enter(Phase::Repairing);
@@ -306,10 +317,7 @@ impl Lifecycle {
         match self.plan(repair.found.evidence, repair.member, &members, &working, survey.local) {
             // With the copy at hand, only the quorum matters.
             Ok(()) | Err(Obstacle::NoDonor) if stage == Stage::CheckQuorum => {
-                let evidence = repair.found.evidence.name().to_owned();
-                self.note(Level::Warning, "restarting this member to repair it", [("evidence", evidence)]);
-                self.enter(Phase::Draining);
-                self.proceed(repair, Stage::Stop, Action::Stop(End::Restart))
+                self.proceed(repair, Stage::CheckWal, Action::Observe(Duration::ZERO))
             }
             Ok(()) => self.choose_donor(repair, &working, survey.local),
             Err(obstacle) => self.obstructed(repair, obstacle),
@@ -466,8 +474,7 @@ impl Lifecycle {
                 "its WAL is missing, or its disk has no room for another segment; make room, or replace the member";
             self.wait(Level::Error, BLOCKED, reason.to_owned());
         } else if !seen.is_current {
-            let reason =
-                "it applies no entries, so it cannot take a snapshot; restore the quorum, or replace the member";
+            let reason = "it applies no entries, so it cannot take a snapshot; if the others have a quorum, replace it";
             self.wait(Level::Warning, WAITING, reason.to_owned());
         } else {
             return self.ask(Pending::Checkpoint, Action::Checkpoint);

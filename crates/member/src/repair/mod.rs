@@ -1,8 +1,7 @@
 //! What a member does about damage to its own files. `ARCHITECTURE.md` has the invariants.
 //!
 //! A member that finds damage enters [`Quarantine`]. [`plan`] decides whether it may repair itself, from the state of
-//! the other voters. The repair runs while the member is stopped: [`crate::bootstrap::repair`] replaces a database, and
-//! [`crate::join`] a member whose WAL is lost.
+//! the other voters. [`crate::lifecycle`] has the steps.
 
 mod files;
 
@@ -74,7 +73,8 @@ impl Quarantine {
     }
 }
 
-/// What startup does about the damage that it has found.
+/// A released item that [`crate::lifecycle`] has replaced: what startup does about the damage that it has found.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     ReplaceDatabase,

@@ -16,8 +16,8 @@ pub(super) struct Condition {
     health: AtomicU8,
     /// Why the member waits. The lock also orders the updates of `health`.
     reason: Mutex<String>,
-    /// When the member began to serve, if it was quarantined then.
-    served_in_quarantine_at: Mutex<Option<Duration>>,
+    /// When the member began to serve.
+    served_at: Mutex<Option<Duration>>,
 }
 
 impl Default for Condition {
@@ -26,7 +26,7 @@ impl Default for Condition {
             phase: AtomicU8::new(Phase::CatchingUp as u8),
             health: AtomicU8::new(Health::Fit as u8),
             reason: Mutex::default(),
-            served_in_quarantine_at: Mutex::default(),
+            served_at: Mutex::default(),
         }
     }
 }
@@ -46,16 +46,16 @@ impl Node {
 
     pub(crate) fn set_phase(&self, phase: Phase, reason: String) {
         let before = self.condition();
-        if before.phase == Phase::CatchingUp && phase == Phase::Serving && before.is_quarantined() {
-            *self.condition.served_in_quarantine_at.lock() = Some(self.now());
+        if before.phase == Phase::CatchingUp && phase == Phase::Serving {
+            *self.condition.served_at.lock() = Some(self.now());
         }
         self.condition.phase.store(phase as u8, Ordering::Release);
         *self.condition.reason.lock() = reason;
     }
 
-    /// Whether the member began to serve in quarantine, and so recently that a startup probe may not have seen it.
-    pub(crate) fn has_started_in_quarantine(&self) -> bool {
-        let served_at = *self.condition.served_in_quarantine_at.lock();
+    /// Whether the member began to serve so recently that a startup probe may not have seen it.
+    pub(crate) fn has_just_started(&self) -> bool {
+        let served_at = *self.condition.served_at.lock();
         served_at.is_some_and(|at| self.now() < at + STARTUP_PROBE_TIME)
     }
 

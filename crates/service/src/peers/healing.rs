@@ -54,6 +54,8 @@ pub(crate) struct Healing {
     name: String,
     token_hash: u64,
     files: Files,
+    /// The startup has rebuilt the checksums, and could not record that.
+    lacks_marker: bool,
     /// The feature gate `SelfRepair`.
     donates: bool,
     admits: bool,
@@ -73,7 +75,9 @@ fn text(status: Status) -> String {
 
 impl Healing {
     pub fn new(node: Arc<Node>, config: &Config, files: Files, is_restored: bool) -> Healing {
+        let is_rebuilt = node.backend().rebuilt_checksums().is_some() && node.store().revision() > 1;
         Healing {
+            lacks_marker: is_rebuilt && files.is_verified(),
             node,
             name: config.name.clone(),
             token_hash: token_hash(&config.initial_cluster_token),
@@ -146,7 +150,7 @@ impl Healing {
             }),
             is_current,
             offers_copy: self.donates,
-            is_verified,
+            is_verified: is_verified && !self.lacks_marker,
             database_bytes: node.backend().size(),
         };
         status::encode(status, json)

@@ -26,7 +26,7 @@ impl MemberEndpoints {
     /// kubeadm's startup probe is `/readyz`, and the kubelet kills a member that never passes it, although that member
     /// votes. So a quarantine in which every read is verified counts only once the probe has had its turns.
     fn unhealthy_cause(node: &Node) -> Option<Cause> {
-        let is_starting = node.condition().health == Health::Quarantined && node.has_started_in_quarantine();
+        let is_starting = node.condition().health == Health::Quarantined && node.has_just_started();
         node.unhealthy_cause().filter(|_| !is_starting)
     }
 }

@@ -64,7 +64,9 @@ impl Process {
             Action::RequestCopy { cluster, member, donor } => {
                 let body = self.post(&donor, cluster, REPAIR_PATH, about(member), SCAN_TIMEOUT).await;
                 let offer = body.and_then(|body| healing::Offer::decode(body).map_err(|error| error.to_string()));
-                Event::Offered(offer.map(|healing::Offer { token, size, message }| Offer { token, size, message }))
+                Event::Offered(
+                    offer.map(|healing::Offer { token, size, message }| Box::new(Offer { token, size, message })),
+                )
             }
             Action::Fetch(part) => Event::Fetched(self.fetch(part).await),
             Action::Checkpoint => Event::Done(self.running().checkpoint().await),

@@ -72,13 +72,15 @@ impl Cluster {
         }
     }
 
-    /// A member that loses its disk before it has published its name can still get its old ID back.
+    /// A member that loses its disk before it has published its name can still get its old ID back. A late initial
+    /// member may be a learner yet, and then the others cannot do without a voter.
     fn is_everyone_known(&self) -> bool {
         let members = self
             .most_advanced()
             .map(|running| running.parts.cluster.members())
             .unwrap_or_default();
-        members.len() == self.options.members && members.iter().all(|member| !member.client_urls.is_empty())
+        members.len() == self.options.members
+            && members.iter().all(|member| !member.client_urls.is_empty() && !member.is_learner)
     }
 
     fn damage(&mut self, host: usize) {

@@ -127,9 +127,7 @@ impl Cluster {
             self.process(host).loan.as_ref().map_or(0, |it| it.0.len()),
         );
         let violation = match next {
-            Action::RequestCopy { .. } | Action::CompareHashes { .. } | Action::Stop(_)
-                if follows_survey && !has_quorum =>
-            {
+            Action::RequestCopy { .. } | Action::CompareHashes { .. } if follows_survey && !has_quorum => {
                 "is repaired, although no quorum runs without it"
             }
             Action::RequestCopy { .. } if self.hosts[host].incarnation.is_none() && self.diagnose(host).is_none() => {
@@ -194,7 +192,7 @@ impl Cluster {
                 });
                 Event::Done(if agrees { Ok(()) } else { unreachable() })
             }
-            Action::RequestCopy { donor, .. } => Event::Offered(self.offer(host, &donor)),
+            Action::RequestCopy { donor, .. } => Event::Offered(self.offer(host, &donor).map(Box::new)),
             Action::Fetch(part) => Event::Fetched(self.fetch(host, &part)),
             Action::Checkpoint => return self.checkpoint(host),
             Action::Store(task) => self.store(host, task)?,
@@ -211,7 +209,7 @@ impl Cluster {
         };
         let found = repair::quarantine_of(&opened, &config.repair_files(&disk)).ok().flatten()?;
         (found.is_distrusted || opened.backend.damage().is_some())
-            .then(|| OpenError::Lost(Evidence::Database, found.detail))
+            .then_some(OpenError::Lost(Evidence::Database, found.detail))
     }
 
     fn start_with(&mut self, host: usize, entry: Entry) -> Result<Option<Event>, Stop> {

@@ -225,6 +225,17 @@ fn a_leader_that_cannot_replicate_is_replaced_and_stays_unfit_without_clients() 
     }
 }
 
+#[test]
+fn a_second_leader_that_cannot_replicate_is_replaced_within_seconds() {
+    let mut cluster = TestCluster::with_fitness(&[DEFAULT; 5]);
+    cluster.gray.narrow = (1..5).map(|to| (0, to)).collect();
+    cluster.run(6 * SECOND);
+    let second = cluster.leader();
+    cluster.gray.narrow.extend((0..5).map(|to| (second, to)));
+    cluster.run(6 * SECOND);
+    assert_eq!(cluster.causes(), [TransferCause::CannotReplicate; 2]);
+}
+
 /// A lost forwarded write blocks its stream. Each stream that replaces it carries responses until the next such write.
 #[test]
 fn a_leader_that_receives_no_large_message_is_replaced_however_often_it_commits() {
