@@ -227,8 +227,9 @@ async fn a_certificate_for_the_peer_port_admits_no_member_at_a_url_without_tls()
     cluster.put(0, "key", "value").await;
 
     let mut spec = named_spec(dir.path(), 3);
-    let (first, own) = (cluster.specs[0].peer_port, spec.peer_port);
-    let listed = format!("m0=https://127.0.0.1:{first},m3=http://127.0.0.1:{own}");
+    let entry = |(index, spec): (usize, &MemberSpec)| format!("m{index}=https://127.0.0.1:{},", spec.peer_port);
+    let voters: String = cluster.specs.iter().enumerate().map(entry).collect();
+    let listed = format!("{voters}m3=http://127.0.0.1:{}", spec.peer_port);
     extra.extend(flags(3, &spec, "http", &listed, "existing"));
     configure(&mut spec, dir.path(), 3, &extra, ConfigStyle::Equals);
     wait_for_log(&spec.spawn(), "needs --auto-join-insecure at the leader", 1).await;
