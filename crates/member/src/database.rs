@@ -32,12 +32,6 @@ impl DatabaseFile {
         snap::database_path(&self.snap_dir, index)
     }
 
-    /// False if the checksums were computed from the file, and no other member has confirmed them, or that is unknown.
-    pub fn is_verified(&self) -> bool {
-        let marker = self.options.checksums.as_ref().map(|it| backend::unverified_marker(&it.path));
-        marker.is_some_and(|marker| !self.disk.exists(&marker).unwrap_or(true))
-    }
-
     /// Opens the database, or creates an empty one.
     ///
     /// # Errors

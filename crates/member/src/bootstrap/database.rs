@@ -248,12 +248,14 @@ impl Database {
     }
 
     /// An unreadable page reads as zeros. Checksums that were computed from the file would make those pass for data.
-    pub fn check_readable(&self, file: &DatabaseFile) -> Result<(), OpenError> {
+    pub fn check_readable(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         match self.backend.read_error() {
-            Some(error) if self.backend.rebuilt_checksums().is_some() || !file.is_verified() => lost(
-                Evidence::Database,
-                format!("{}: {error}. Next step: {NEXT_STEP}", file.path().display()),
-            ),
+            Some(error) if self.backend.rebuilt_checksums().is_some() || !config.repair_files(disk).is_verified() => {
+                lost(
+                    Evidence::Database,
+                    format!("{}: {error}. Next step: {NEXT_STEP}", config.db_path().display()),
+                )
+            }
             _ => Ok(()),
         }
     }

@@ -331,7 +331,7 @@ fn assemble(
     });
     let mut leases = LeaseWriter::new(lessor.clone());
     let opened = database.open_store(config, &mut leases, &mut notes);
-    database.check_readable(&recovered.file)?;
+    database.check_readable(&recovered.file.disk, config)?;
     let (store, mut writer) = opened?;
     let unfinished_compaction = writer.resume_compaction();
     if unfinished_compaction.is_some() {

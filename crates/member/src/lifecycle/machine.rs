@@ -258,8 +258,9 @@ impl Lifecycle {
 
     /// A member keeps its ID for as long as it has its WAL.
     fn start_failed(&mut self, damage: Option<Damage>) -> Action {
-        let Some(damage) = damage.filter(|_| !self.config.force_new_cluster) else {
-            return Action::Exit(End::Failed);
+        let damage = match damage {
+            Some(damage) if !self.config.force_new_cluster => damage,
+            _ => return Action::Exit(End::Failed),
         };
         if damage.is_read_error && !std::mem::replace(&mut self.has_reread, true) {
             return self.start(Entry::Stored);

@@ -130,15 +130,31 @@ pub fn holds_clients(phase: Phase) -> bool {
     !matches!(phase, Phase::Serving | Phase::Draining)
 }
 
-/// `is_serializable` decodes the request, so it runs only if the result depends on it.
-pub fn treatment(state: State, is_learner: bool, method: Method, is_serializable: impl Fn() -> bool) -> Treatment {
+/// The part of [`treatment`] that every call passes. It needs the request only at a learner.
+pub fn refusal(
+    health: Health,
+    is_learner: bool,
+    method: Method,
+    is_serializable: impl Fn() -> bool,
+) -> Option<Refusal> {
     let rules = Rules::of(method);
     let is_served_by_learner = || match rules.on_learner {
         OnLearner::Served => true,
         OnLearner::IfSerializable => is_serializable(),
         OnLearner::Refused => false,
     };
-    let needs_quorum = || match rules.needs {
+    if is_learner && !is_served_by_learner() {
+        Some(Refusal::Learner)
+    } else if health == Health::Distrusted && rules.uses_keys {
+        Some(Refusal::Distrusted)
+    } else {
+        None
+    }
+}
+
+/// `is_serializable` decodes the request, so it runs only if the result depends on it.
+pub fn treatment(state: State, is_learner: bool, method: Method, is_serializable: impl Fn() -> bool) -> Treatment {
+    let needs_quorum = || match Rules::of(method).needs {
         Needs::Nothing => false,
         Needs::Quorum => true,
         Needs::QuorumOrStale => !is_serializable(),
@@ -146,10 +162,8 @@ pub fn treatment(state: State, is_learner: bool, method: Method, is_serializable
     let is_working = state.phase == Phase::Serving && state.health == Health::Fit;
     if holds_clients(state.phase) {
         Treatment::Hold
-    } else if is_learner && !is_served_by_learner() {
-        Treatment::Refuse(Refusal::Learner)
-    } else if state.health == Health::Distrusted && rules.uses_keys {
-        Treatment::Refuse(Refusal::Distrusted)
+    } else if let Some(refusal) = refusal(state.health, is_learner, method, &is_serializable) {
+        Treatment::Refuse(refusal)
     } else if !is_working && needs_quorum() {
         Treatment::Redirect
     } else {

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route};
-use member::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
+use member::lifecycle::policy::{self, Recovery, Refusal, Rules};
 use prost::{Message, Name};
 
 use crate::auth::Caller;
@@ -126,23 +126,18 @@ impl Services {
             Some(Err(_)) => return Err(Error::InvalidClientAPIVersion.into()),
         };
         self.node.metrics().client_request(version, entry.shape.streaming());
-        match treatment(&self.node, entry.method, message) {
-            Treatment::Refuse(Refusal::Learner) => return Err(Error::NotSupportedForLearner.into()),
-            Treatment::Refuse(Refusal::Distrusted) => return Err(self.node.distrust_error()),
-            // The listener has held the connection, and the redirector has had its turn.
-            Treatment::Serve | Treatment::Hold | Treatment::Redirect => {}
+        let (health, is_learner) = (self.node.condition().health, self.node.cluster().is_local_learner());
+        let is_serializable = || message.is_some_and(|message| is_serializable(entry.method, message));
+        match policy::refusal(health, is_learner, entry.method, is_serializable) {
+            Some(Refusal::Learner) => return Err(Error::NotSupportedForLearner.into()),
+            Some(Refusal::Distrusted) => return Err(self.node.distrust_error()),
+            None => {}
         }
         if caller.needs_leader() && !self.node.progress().expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok(())
     }
-}
-
-/// `message` is `None` for a stream.
-fn treatment(node: &Node, method: Method, message: Option<&Bytes>) -> Treatment {
-    let is_serializable = || message.is_some_and(|message| is_serializable(method, message));
-    policy::treatment(node.condition(), node.cluster().is_local_learner(), method, is_serializable)
 }
 
 /// A malformed request counts as serializable, so that it reaches its handler, which reports the error.

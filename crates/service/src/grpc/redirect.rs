@@ -5,9 +5,9 @@ use std::time::Duration;
 use api::{Error, Status};
 use bytes::Bytes;
 use member::fitness::Cause;
-use member::lifecycle::policy::{Recovery, Refusal, Rules, Treatment};
+use member::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
 
-use super::{Method, treatment};
+use super::{Method, is_serializable};
 use crate::auth::Caller;
 use crate::node::{Node, Redirectable};
 
@@ -16,11 +16,10 @@ use crate::node::{Node, Redirectable};
 /// # Errors
 /// The client must retry the call on another member.
 pub(super) async fn admit(node: &Node, caller: &Caller, method: Method, message: &Bytes) -> Result<(), Status> {
+    let is_learner = node.cluster().is_local_learner();
+    let treatment = policy::treatment(node.condition(), is_learner, method, || is_serializable(method, message));
     // Another member would also serve the call that this one must refuse.
-    if matches!(
-        treatment(node, method, Some(message)),
-        Treatment::Redirect | Treatment::Refuse(Refusal::Distrusted)
-    ) {
+    if matches!(treatment, Treatment::Redirect | Treatment::Refuse(Refusal::Distrusted)) {
         return node.admit(Redirectable { caller, method, message }).await;
     }
     node.admit_local(caller);

@@ -99,7 +99,9 @@ impl PeerEndpoints {
         if let Some(healing) = self.healing.as_ref().filter(|healing| healing.serves(&path)) {
             return healing.handle(request).await;
         }
-        if let Some(healing) = self.healing.as_ref().filter(|_| path == STATUS_PATH) {
+        if path == STATUS_PATH
+            && let Some(healing) = &self.healing
+        {
             return match require_method(&method, Method::GET, "GET") {
                 Err(rejection) => *rejection,
                 Ok(()) => response::ok("application/protobuf", Body::full(healing.status().await)),

@@ -27,7 +27,7 @@ impl MemberEndpoints {
     /// votes. So a quarantine in which every read is verified counts only once the probe has had its turns.
     fn unhealthy_cause(node: &Node) -> Option<Cause> {
         let is_starting = node.condition().health == Health::Quarantined && node.has_just_started();
-        node.unhealthy_cause().filter(|_| !is_starting)
+        if is_starting { None } else { node.unhealthy_cause() }
     }
 }
 

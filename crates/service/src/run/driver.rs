@@ -54,7 +54,11 @@ impl<'a> Driver<'a> {
         member_config.initial_cluster =
             open::pairs(&InitialCluster::parse(&config.initial_cluster).unwrap_or_default());
         let applicant = RandomState::new().hash_one(&config.name);
-        let backup = config.backup_target().ok().filter(|_| !config.backup_to.is_empty());
+        let backup = if config.backup_to.is_empty() {
+            None
+        } else {
+            config.backup_target().ok()
+        };
         let settings = Settings {
             repairs: config.feature_gates.is_enabled(Feature::SelfRepair),
             asks_for_promotion: config.auto_join && !config.standby,
@@ -156,7 +160,7 @@ impl<'a> Driver<'a> {
                 Notice::Failed(error) => return Err(error),
             }
             publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
-            if let Some(member) = self.process.member.as_ref().filter(|_| is_ready) {
+            if is_ready && let Some(member) = &self.process.member {
                 log::info("ready to serve client requests", &[]);
                 member.serve_clients();
                 self.has_served = true;
