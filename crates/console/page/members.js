@@ -29,6 +29,12 @@ export const role = (member) => pill(member.role === "leader" ? "accent" : "neut
 export const version = (member) => (member.quorateVersion ? `Quorate ${member.quorateVersion}` : member.version || "–");
 
 /**
+ * The doctor's states that are not critical.
+ * @type {Record<string, string>}
+ */
+const STATE_TONES = { up: "healthy", "up, unfit": "warning", "up, quarantined": "warning", "up, not examined": "neutral", unknown: "neutral" };
+
+/**
  * With the time since the others lost contact with it.
  * @param {Cluster} cluster
  * @param {Member} member
@@ -36,7 +42,7 @@ export const version = (member) => (member.quorateVersion ? `Quorate ${member.qu
 export function state(cluster, member) {
   const changes = cluster.reports.flatMap((report) => report.events).filter((event) => event.detail === member.id);
   const [last] = changes.toSorted((a, b) => a.ageMs - b.ageMs);
-  const tone = member.state === "up" ? "healthy" : /^(up|unknown)/.test(member.state) ? "neutral" : "critical";
+  const tone = STATE_TONES[member.state] ?? "critical";
   const since = tone === "critical" && last?.kind === "peer-lost" && h("small", "nowrap", `for ${duration(Math.max(last.ageMs, 1000))}`);
   return h("div", "", pill(tone, member.state), since);
 }

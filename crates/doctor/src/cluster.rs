@@ -39,6 +39,8 @@ pub(crate) struct Member<'e> {
     pub probes: Vec<&'e Probe>,
     /// The errors of its advertised endpoints.
     pub errors: Vec<String>,
+    /// The process at one of them says that it is starting, joining or repairing itself.
+    pub is_waiting: bool,
     /// Another cluster responds at one of them. That alone proves nothing: the URL may be localhost.
     is_displaced: bool,
     /// Its host refused a connection at each of them, as a firewall can too.
@@ -72,6 +74,11 @@ impl Probe {
         (!id.is_empty() && !evidence.cluster_id.is_empty() && id != evidence.cluster_id).then_some(id)
     }
 
+    /// Why the process at this endpoint has no running member, in its own words.
+    pub(crate) fn waiting_reason(&self) -> Option<&str> {
+        self.errors.get("/metrics")?.strip_prefix(crate::WAITING)
+    }
+
     pub(crate) fn failure(&self) -> String {
         format!(
             "{}: {}",
@@ -82,6 +89,18 @@ impl Probe {
 }
 
 impl<'e> Member<'e> {
+    /// The state of a member that responds. Earlier releases have no `quorate_state`, and report only that they are unfit.
+    pub fn condition(&self) -> &'static str {
+        let is_set = |selector| self.scrapes().last().and_then(|scrape| scrape.sum(selector)) > Some(0.0);
+        if is_set("quorate_state state=quarantined") || is_set("quorate_state state=distrusted") {
+            "up, quarantined"
+        } else if is_set("quorate_state state=unfit") || is_set("quorate_unfit") {
+            "up, unfit"
+        } else {
+            "up"
+        }
+    }
+
     fn new(evidence: &'e Evidence, id: &str, info: Option<&'e MemberInfo>) -> Member<'e> {
         let advertised = evidence.probes.iter().filter(|probe| probe.advertised_by.as_deref() == Some(id));
         let failure = |probe: &Probe| match probe.member_id() {
@@ -128,6 +147,7 @@ impl<'e> Member<'e> {
             is_displaced: advertised.clone().any(|probe| !is_own(&probe)),
             is_refused: advertised.clone().next().is_some() && advertised.clone().all(is_refused),
             accepts_connections: advertised.clone().filter_map(|probe| probe.accepts_connections).max(),
+            is_waiting: advertised.clone().any(|probe| probe.waiting_reason().is_some()),
             errors: advertised.filter_map(failure).collect(),
             read: reads
                 .filter(|_| !is_stray && !is_learner)

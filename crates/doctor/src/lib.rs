@@ -25,6 +25,9 @@ pub use details::{LinkDetails, MemberDetails, Use, member_details};
 pub use evidence::{Evidence, Hash, Identity, PeerAccess, PeerPort, Probe, Read, Status, flags_of_command_line};
 pub use metrics::Scrape;
 
+/// Begins the error of an HTTP request to a process that has no running member. Its reason follows.
+pub const WAITING: &str = "no member runs there yet: ";
+
 use cluster::{Cluster, Member, State};
 use headline::Headline;
 
@@ -123,7 +126,8 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
         },
         state: match member.state {
             _ if cluster.separate_servers(member).is_some() => "several servers",
-            State::Responding => "up",
+            State::Unknown | State::Down if member.is_waiting => "waiting",
+            State::Responding => member.condition(),
             State::Heard => "up, not examined",
             State::Partitioned => "partitioned",
             State::Stray => "in another cluster",

@@ -15,6 +15,10 @@ const EXIT_NOTICED_MS: u64 = 5000;
 
 /// What the connections to a member that does not respond show, and what to check.
 fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static str) {
+    if member.is_waiting {
+        let meaning = "Its process runs, but is starting, joining or repairing itself.";
+        return (meaning.to_owned(), "Read the finding member-waiting.");
+    }
     let of_peers = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
     let own = fault(member.errors.iter().map(String::as_str));
     let is_specific = |fault: &&Fault| fault.has_response || fault.is_about_names();
@@ -258,7 +262,21 @@ pub(super) fn unresponsive(cluster: &Cluster<'_>) -> Vec<Finding> {
                 STALLED,
             ),
         };
-        is_silent.then(|| warning("member-unresponsive", member, evidence, advice))
+        (is_silent && !member.is_waiting).then(|| warning("member-unresponsive", member, evidence, advice))
     };
     cluster.members.iter().filter_map(describe).collect()
+}
+
+pub(super) fn waiting(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let describe = |probe: &crate::Probe| {
+        let reason = compat::strconv::printable(probe.waiting_reason()?);
+        let member = cluster
+            .members
+            .iter()
+            .find(|member| probe.advertised_by.as_ref() == Some(&member.id));
+        let evidence = format!("The process at {} has no running member, and reports: {reason}.", probe.endpoint);
+        let advice = "If that lasts, take the step that it names. A restart only makes it begin again.";
+        Some(finding("member-waiting", Severity::Warning, member, &evidence, advice))
+    };
+    cluster.evidence.probes.iter().filter_map(describe).collect()
 }

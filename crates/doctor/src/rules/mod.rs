@@ -50,6 +50,7 @@ const RULES: &[Rule] = &[
     errors::handshakes,
     resources::descriptors,
     absence::unresponsive,
+    absence::waiting,
     storage::defragmenting,
     host::hung_disk,
     resources::disk_space,

@@ -4,13 +4,14 @@ use crate::Finding;
 use crate::cluster::{Cluster, State};
 
 /// What can keep running members from electing a leader, the most specific first.
-const OBSTACLES: [&str; 12] = [
+const OBSTACLES: [&str; 13] = [
     "certificate-expired",
     "peer-certificates-rejected",
     "member-never-started",
     "wrong-peer-url",
     "link-down",
     "one-way-link",
+    "member-waiting",
     "member-unresponsive",
     "hung-disk",
     "cpu-throttled",

@@ -119,6 +119,16 @@ fn a_member_that_keeps_exiting_is_not_to_be_replaced() {
 }
 
 #[test]
+fn a_waiting_process_is_quoted() {
+    let mut evidence = healthy();
+    silence(&mut evidence, 3);
+    evidence.probes[2].accepts_connections = Some(true);
+    let error = format!("{}waiting to join a cluster: no room", crate::WAITING);
+    evidence.probes[2].errors.insert("/metrics".to_owned(), error);
+    assert_first(&evidence, "member-waiting", "waiting to join a cluster: no room");
+}
+
+#[test]
 fn a_frozen_process_is_told_from_a_host_that_is_gone() {
     let mut evidence = healthy();
     evidence.probes[2]

@@ -412,6 +412,9 @@ fn a_member_that_judges_itself_unfit_is_a_finding() {
     assert!(diagnose(&evidence).findings[0].evidence.contains("Go clients"));
     set(&mut evidence, 2, "quorate_unfit{cause=\"slow-disk\"}", [1.0; 2]);
     assert!(diagnose(&evidence).findings[0].evidence.ends_with("keeps its clients."));
+    set(&mut evidence, 3, "quorate_state{state=\"distrusted\"}", [1.0; 2]);
+    let states: Vec<_> = diagnose(&evidence).members.iter().map(|member| member.state).collect();
+    assert_eq!(states, ["up", "up, unfit", "up, quarantined"]);
 }
 
 #[test]
