@@ -108,7 +108,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member serves /livez only after it has read its database. Allow 15 minutes: 8 GiB at 10 MB/s.
+          # etcd serves /livez only after it has read its database. Allow 15 minutes: 8 GiB at 10 MB/s.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
@@ -189,6 +190,20 @@ async fn two_empty_members_of_three_wait_and_stay_live() {
         assert!(!cluster.specs[index].data.join("member").exists());
     }
     assert_eq!(cluster.get(2, "key", true).await.as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn a_waiting_member_asks_systemd_for_more_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &[]);
+    let path = dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    cluster.specs[0].shell = Some(format!("export NOTIFY_SOCKET='{}'", path.display()));
+    cluster.restart(0);
+    let mut message = [0; 256];
+    let len = socket.recv(&mut message).expect("a message comes");
+    assert!(message[..len].starts_with(b"EXTEND_TIMEOUT_USEC="), "{:?}", &message[..len]);
 }
 
 #[tokio::test]

@@ -116,6 +116,15 @@ async fn a_damaged_leader_repairs_itself_once_a_day() {
     wait_for_metric(&cluster, leader, "quorate_quarantined{evidence=\"database\"} 1").await;
     wait_for_metric(&cluster, leader, "quorate_unfit{cause=\"damaged\"} 1").await;
     assert!(read_setting(&cluster, leader).await.unwrap_err().contains("quarantined"));
+    // Otherwise kubeadm's startup probe would restart this voter again and again.
+    let address = format!("127.0.0.1:{}", cluster.specs[leader].client_port);
+    let is_ready = async || {
+        ensure(
+            http(&address, "GET /readyz HTTP/1.1").unwrap_or_default().contains("200 OK"),
+            "unready",
+        )
+    };
+    until(is_ready, || cluster.log(leader)).await;
 
     fs::remove_dir_all(member.join("damaged")).unwrap();
     wait_for_log(cluster.members[leader].as_ref().unwrap(), REPAIRED, 2).await;

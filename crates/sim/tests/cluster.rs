@@ -207,6 +207,7 @@ fn damaged_members_repair_themselves() {
         "a member that had lost its data joined under a new ID",
         "a scrub found no damage",
         "a member formed a cluster with --auto-join",
+        "the peers confirmed a new initial member",
         "a member voted until its copy was verified",
         "a second voter confirmed a donor",
         "another cluster responded at a member's address",

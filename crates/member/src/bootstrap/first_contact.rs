@@ -71,7 +71,7 @@ impl Unconfirmed {
 }
 
 /// Collects the peers' confirmations.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstContact {
     local: MemberId,
     cluster: ClusterId,

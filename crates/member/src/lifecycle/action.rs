@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Status;
 use crate::bootstrap::repair::Identity;
-use crate::bootstrap::{Config, ExistingCluster};
+use crate::bootstrap::{Config, ExistingCluster, FirstContact};
 use crate::cluster::Member;
 use crate::repair::Quarantine;
 
@@ -17,6 +17,11 @@ use crate::repair::Quarantine;
 pub enum Action {
     /// Open the data directory, and start the member: `Started`, `Empty` or `StartFailed`.
     Start(Entry),
+    /// Ask the other initial members for their membership: `Reported`. The driver may stop waiting for slower ones once
+    /// this copy of the state is confirmed.
+    Contact(FirstContact),
+    /// Delete the record that the member is unconfirmed, and let it take part in Raft: `Done`.
+    Confirm,
     /// Wait this long, or until the member finds damage, and describe it: `Observed`.
     Observe(Duration),
     /// Drain the clients, and stop the member: `Done`.
@@ -124,9 +129,10 @@ pub enum Task {
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    Started {
-        is_confirmed: bool,
-    },
+    /// With a state for its first contact, if the member is unconfirmed.
+    Started(Option<FirstContact>),
+    /// The members that have responded, each with the membership that it knows.
+    Reported(Vec<(MemberId, ExistingCluster)>),
     /// There is no data, and `--auto-join` is set. Nothing was written.
     Empty,
     /// `None` if the failure shows no damage.
@@ -174,8 +180,9 @@ pub struct Local {
     /// Beside the database, once the files of an earlier repair are deleted. 0 if it cannot be read.
     pub free_bytes: u64,
     pub database_bytes: u64,
-    /// The WAL exists, and its disk has room for another segment.
-    pub can_extend_wal: bool,
+    pub has_wal: bool,
+    /// The WAL's disk has room for another segment.
+    pub has_wal_room: bool,
     pub since_last_repair: Option<Duration>,
     /// See [`Task::MarkReplacing`].
     pub is_replacing: bool,

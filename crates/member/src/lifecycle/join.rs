@@ -259,6 +259,10 @@ impl Lifecycle {
                 };
                 self.wait_to_join(join, lack_of_room(needed) + advice, REFUSAL_INTERVAL)
             }
+            Step::Start(_) | Step::Ask(_) if !survey.local.has_wal_room => {
+                let reason = "the disk of its WAL has no room for a segment; make 64 MiB free".to_owned();
+                self.wait_to_join(join, reason, REFUSAL_INTERVAL)
+            }
             Step::Start(cluster) => self.admitted(join, cluster),
             Step::Ask(cluster) => {
                 let is_current = answers.by_name.iter().any(|(_, answer)| matches!(answer, Answer::Current(_)));

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use api::MemberId;
+
 use super::join::Join;
 use super::repair::Repair;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
-use crate::bootstrap::Config;
+use crate::bootstrap::{Config, ExistingCluster, FirstContact, OpenError};
 use crate::join::STABLE_FOR;
 use crate::repair::{Evidence, Quarantine};
 
@@ -30,6 +32,8 @@ pub struct Settings {
 #[derive(Debug)]
 pub(super) enum Pending {
     Start,
+    Contact(FirstContact),
+    Confirm,
     Observe,
     Record {
         found: Quarantine,
@@ -56,6 +60,8 @@ pub struct Lifecycle {
     /// The activity, and what it waits for.
     waiting: Option<(&'static str, String)>,
     notes: Vec<Note>,
+    /// Why the peers have refused to confirm this member.
+    refusal: Option<OpenError>,
     /// What has been tried since a member last ran. A second attempt would be a loop.
     has_reread: bool,
     has_tried_repair: bool,
@@ -81,6 +87,7 @@ impl Lifecycle {
             pending: Pending::Start,
             waiting: None,
             notes: Vec::new(),
+            refusal: None,
             has_reread: false,
             has_tried_repair: false,
             has_joined: false,
@@ -120,6 +127,11 @@ impl Lifecycle {
         std::mem::take(&mut self.notes)
     }
 
+    /// The error of a member that has stopped with [`End::Failed`], because its ID has run before.
+    pub fn take_refusal(&mut self) -> Option<OpenError> {
+        self.refusal.take()
+    }
+
     /// Takes the result of the last action, and returns the next one.
     ///
     /// # Panics
@@ -128,7 +140,9 @@ impl Lifecycle {
         assert!(now >= self.now, "time goes back");
         self.now = now;
         let action = match (std::mem::replace(&mut self.pending, Pending::Nothing), event) {
-            (Pending::Start, Event::Started { is_confirmed }) => self.started(is_confirmed),
+            (Pending::Start, Event::Started(contact)) => self.started(contact),
+            (Pending::Contact(contact), Event::Reported(reports)) => self.contacted(contact, &reports),
+            (Pending::Confirm, Event::Done(Ok(()))) => self.observe(Duration::ZERO),
             (Pending::Start, Event::Empty) => self.begin_join(None),
             (Pending::Start, Event::StartFailed(damage)) => self.start_failed(damage),
             (Pending::Observe, Event::Observed(seen)) => self.observed(seen),
@@ -163,23 +177,16 @@ impl Lifecycle {
         action
     }
 
-    /// The peers have confirmed that this new member's ID has not run before. The current action continues.
-    pub fn confirm(&mut self) {
-        assert_eq!(self.phase, Phase::Confirming, "only a new initial member is confirmed");
-        self.enter(Phase::CatchingUp);
-    }
-
     /// The member has caught up, and may serve clients. The current action continues.
     pub fn serve(&mut self) {
         self.enter(Phase::Serving);
     }
 
-    /// Abandons the current action. `End::Failed` means that the peers have refused to confirm this member.
+    /// Abandons the current action, because the process is asked to stop or its member has been removed.
     pub fn interrupt(&mut self, end: End) -> Action {
-        assert!(end != End::Restart, "only a repair restarts a member");
         assert!(
-            end != End::Failed || self.phase == Phase::Confirming,
-            "a confirmed member's data is never discarded"
+            matches!(end, End::Requested | End::Removed),
+            "only the lifecycle ends a member for {end:?}"
         );
         if !self.phase.has_member() {
             return self.ask(Pending::Nothing, Action::Exit(end));
@@ -191,6 +198,7 @@ impl Lifecycle {
     fn check(&self, action: &Action) {
         let needs_member = match action {
             Action::Observe(_) | Action::Stop(_) | Action::AskForPromotion(_) | Action::Checkpoint => true,
+            Action::Contact(_) | Action::Confirm => true,
             Action::Start(_) | Action::Ask { .. } | Action::Store(Task::InstallCopy(_) | Task::SetAside(_)) => false,
             _ => return,
         };
@@ -247,13 +255,36 @@ impl Lifecycle {
         self.ask(Pending::Start, Action::Start(entry))
     }
 
-    fn started(&mut self, is_confirmed: bool) -> Action {
-        self.enter(if is_confirmed { Phase::CatchingUp } else { Phase::Confirming });
+    fn started(&mut self, contact: Option<FirstContact>) -> Action {
         self.config.force_new_cluster = false;
-        (self.has_reread, self.has_tried_repair, self.has_joined) = (false, false, false);
+        self.has_reread = false;
+        self.has_tried_repair = false;
+        self.has_joined = false;
         self.recorded = None;
         self.unstable_at = self.now;
-        self.observe(Duration::ZERO)
+        let Some(contact) = contact else {
+            self.enter(Phase::CatchingUp);
+            return self.observe(Duration::ZERO);
+        };
+        self.enter(Phase::Confirming);
+        self.contacted(contact, &[])
+    }
+
+    fn contacted(&mut self, mut contact: FirstContact, reports: &[(MemberId, ExistingCluster)]) -> Action {
+        if let Err(refusal) = reports.iter().try_for_each(|(peer, cluster)| contact.hear(*peer, cluster)) {
+            // Only here may data be discarded: this member has never taken part in Raft.
+            self.refusal = Some(refusal);
+            self.enter(Phase::Draining);
+            return self.ask(Pending::Stop(End::Failed), Action::Stop(End::Failed));
+        }
+        if !contact.is_confirmed() {
+            let reason = "too few of them have responded; start them, or check their peer URLs".to_owned();
+            self.wait(Level::Info, "waiting for the other initial members", reason);
+            return self.ask(Pending::Contact(contact.clone()), Action::Contact(contact));
+        }
+        self.stop_waiting();
+        self.enter(Phase::CatchingUp);
+        self.ask(Pending::Confirm, Action::Confirm)
     }
 
     /// A member keeps its ID for as long as it has its WAL.

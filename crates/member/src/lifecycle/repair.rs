@@ -66,6 +66,8 @@ pub(super) struct Repair {
     began: Duration,
     /// Until then, a temporary obstacle does not end this attempt.
     patient_until: Duration,
+    /// How many members offered a copy at the last survey.
+    donors: u32,
     donor: Option<String>,
     download: Option<Download>,
 }
@@ -183,6 +185,7 @@ impl Lifecycle {
             urls: identity.peer_urls.into_iter().collect(),
             began: self.now,
             patient_until: self.now + patience,
+            donors: 0,
             donor: None,
             download: None,
         });
@@ -350,6 +353,7 @@ impl Lifecycle {
         let mut donors: Vec<&Response> = working.iter().copied().filter(|it| it.status.offers_copy).collect();
         donors.sort_by_key(|donor| !donor.status.is_verified);
         let donor = donors[self.failures as usize % donors.len()];
+        repair.donors = donors.len() as u32;
         let size = match donor.status.database_bytes {
             0 => local.database_bytes,
             size => size,
@@ -433,12 +437,13 @@ impl Lifecycle {
         self.failures += 1;
     }
 
-    /// Follows a failure. A process without a member exits in the end, so that its service manager reports it.
+    /// Follows a failure. A process without a member exits in the end, so that its service manager reports it. It
+    /// tries each donor first, because the next process would begin with the same one.
     fn end_attempt(&mut self, mut repair: Box<Repair>) -> Action {
         self.back_off();
         if self.phase().has_member() {
             self.observe_in_quarantine()
-        } else if self.retry_at < repair.patient_until {
+        } else if self.retry_at < repair.patient_until || self.failures < repair.donors {
             (repair.donor, repair.download) = (None, None);
             let action = repair.survey(self.retry_at - self.now);
             self.proceed(repair, Stage::ChooseDonor, action)
@@ -469,7 +474,7 @@ impl Lifecycle {
     fn begin_checkpoint(&mut self, seen: &Observation, local: Local) -> Action {
         if !self.settings.repairs {
             self.wait(Level::Error, BLOCKED, Obstacle::GateIsOff.to_string());
-        } else if !local.can_extend_wal {
+        } else if !local.has_wal || !local.has_wal_room {
             let reason =
                 "its WAL is missing, or its disk has no room for another segment; make room, or replace the member";
             self.wait(Level::Error, BLOCKED, reason.to_owned());

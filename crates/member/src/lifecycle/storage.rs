@@ -1,6 +1,7 @@
 //! The lifecycle's actions on a member's files, for both drivers. Each call can block on the disk.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use wal::ReceivedDatabase;
@@ -41,15 +42,14 @@ impl Storage {
 
     /// `unix_time` is the time since the Unix epoch, as for [`Storage::run`].
     pub fn inspect(&self, unix_time: Duration) -> Local {
-        let wal_dir = self.config.wal_dir();
         let has_segment_room = |free| free >= self.config.wal_options.segment_bytes / 2;
         Local {
             free_bytes: self
                 .free_bytes()
                 .map_or(0, |free| free.saturating_add(self.files.reclaimable_bytes())),
             database_bytes: self.files.file_bytes(&self.config.db_path()),
-            can_extend_wal: bootstrap::has_log(&self.disk, &self.config).unwrap_or(false)
-                && self.disk.free_bytes(&wal_dir).is_ok_and(has_segment_room),
+            has_wal: bootstrap::has_log(&self.disk, &self.config).unwrap_or(false),
+            has_wal_room: self.free_bytes_at(&self.config.wal_dir()).is_ok_and(has_segment_room),
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
         }
@@ -57,7 +57,11 @@ impl Storage {
 
     /// Of the file system that has, or will have, the database.
     fn free_bytes(&self) -> io::Result<u64> {
-        let directory = std::path::absolute(self.config.snap_dir())?;
+        self.free_bytes_at(&self.config.snap_dir())
+    }
+
+    fn free_bytes_at(&self, directory: &Path) -> io::Result<u64> {
+        let directory = std::path::absolute(directory)?;
         let existing = directory.ancestors().find(|path| self.disk.exists(path).unwrap_or(false));
         self.disk.free_bytes(existing.unwrap_or(&directory))
     }
@@ -151,7 +155,7 @@ impl Storage {
 ///
 /// # Errors
 /// A disk operation failed, or a startup would still refuse the WAL.
-pub fn drop_obsolete_segments(disk: &DynDisk, wal_dir: &std::path::Path, keep: usize) -> Result<(), String> {
+pub fn drop_obsolete_segments(disk: &DynDisk, wal_dir: &Path, keep: usize) -> Result<(), String> {
     wal::purge(disk, wal_dir, keep).map_err(text)?;
     let names = wal::segments(disk, wal_dir).map_err(text)?;
     match names.windows(2).find(|pair| pair[0].sequence + 1 != pair[1].sequence) {

@@ -7,7 +7,8 @@ use api::{ClusterId, MemberId};
 
 use super::policy::{Refusal, Treatment, treatment};
 use super::*;
-use crate::bootstrap::{Config, ExistingCluster, derive_ids, formation_of};
+use crate::bootstrap::repair::Identity;
+use crate::bootstrap::{Config, ExistingCluster, FirstContact, derive_ids, formation_of};
 use crate::cluster::Member;
 use crate::repair::{Evidence, Quarantine};
 
@@ -79,7 +80,8 @@ fn empty(config: &Config) -> Status {
 const ROOMY: Local = Local {
     free_bytes: 1250,
     database_bytes: 0,
-    can_extend_wal: true,
+    has_wal: true,
+    has_wal_room: true,
     since_last_repair: None,
     is_replacing: false,
 };
@@ -122,11 +124,73 @@ fn a_member_asks_only_the_cluster_that_it_was_meant_for() {
 
 #[test]
 fn a_member_asks_only_if_the_database_would_fit() {
-    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
-    let local = Local { free_bytes: 1249, ..ROOMY };
-    let cluster = running(&["a", "b", "c"], Some("etcd-cluster"));
-    assert_eq!(decide(&mut lifecycle, &[("b", cluster)], local), None);
-    assert!(lifecycle.reason().contains("no room"), "{}", lifecycle.reason());
+    for local in [
+        Local { free_bytes: 1249, ..ROOMY },
+        Local {
+            has_wal_room: false,
+            ..ROOMY
+        },
+    ] {
+        let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
+        let cluster = running(&["a", "b", "c"], Some("etcd-cluster"));
+        assert_eq!(decide(&mut lifecycle, &[("b", cluster)], local), None);
+        assert!(lifecycle.reason().contains("no room"), "{}", lifecycle.reason());
+    }
+}
+
+fn starting() -> Lifecycle {
+    let settings = joining(&config("a", &["a"]), Event::Empty).settings;
+    Lifecycle::new(config("a", &["a", "b", "c"]), settings)
+}
+
+#[test]
+fn a_new_member_stays_out_of_raft_until_a_peer_knows_that_its_id_has_not_run() {
+    for has_run in [false, true] {
+        let mut lifecycle = starting();
+        let contact = FirstContact::new(MemberId(1), ClusterId(9), 3);
+        lifecycle.step(LATER, Event::Started(Some(contact.clone())));
+        assert_eq!(lifecycle.step(LATER, Event::Reported(Vec::new())), Action::Contact(contact));
+        assert_eq!(lifecycle.phase(), Phase::Confirming);
+        let mut cluster = running(&["a", "b", "c"], None).cluster.unwrap();
+        if !has_run {
+            cluster.members[0].client_urls.clear();
+        }
+        let action = lifecycle.step(LATER, Event::Reported(vec![(MemberId(2), cluster)]));
+        assert_eq!(action, if has_run { Action::Stop(End::Failed) } else { Action::Confirm });
+        assert_eq!(lifecycle.take_refusal().is_some(), has_run);
+    }
+}
+
+#[test]
+fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
+    let donor = |id| Status {
+        member: Some(MemberId(id)),
+        offers_copy: true,
+        is_verified: true,
+        ..running(&["a", "b", "c"], None)
+    };
+    let mut lifecycle = starting();
+    let damage = Damage {
+        found: Quarantine::new(Evidence::Database, "a page is corrupt"),
+        is_read_error: false,
+        identity: Some(Identity {
+            member: MemberId(1),
+            cluster: ClusterId(9),
+            peer_urls: Vec::new(),
+        }),
+    };
+    let mut action = lifecycle.step(Duration::ZERO, Event::StartFailed(Some(damage)));
+    for name in ["b", "c"] {
+        assert!(matches!(action, Action::Survey { .. }), "{action:?}");
+        let request = decide(&mut lifecycle, &[("b", donor(2)), ("c", donor(3))], ROOMY);
+        assert!(
+            matches!(&request, Some(Action::RequestCopy { donor, .. }) if *donor == url(name)),
+            "{request:?}"
+        );
+        lifecycle.step(LATER, Event::Offered(Err("it has timed out".to_owned())));
+        action = lifecycle.step(LATER, Event::Done(Ok(())));
+    }
+    assert_eq!(action, Action::Exit(End::Failed));
 }
 
 #[test]
@@ -183,8 +247,7 @@ fn a_read_error_is_damage_only_if_it_repeats() {
         is_read_error: true,
         ..damage
     }));
-    let settings = joining(&config("a", &["a"]), Event::Empty).settings;
-    let mut lifecycle = Lifecycle::new(config("a", &["a", "b", "c"]), settings);
+    let mut lifecycle = starting();
     assert_eq!(lifecycle.step(LATER, failed.clone()), Action::Start(Entry::Stored));
     assert_eq!(lifecycle.step(LATER, failed), Action::List);
 }

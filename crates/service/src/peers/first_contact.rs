@@ -1,4 +1,4 @@
-//! Drives `member::bootstrap::FirstContact`: holds the peers' Raft messages back until this member's ID is confirmed.
+//! Holds the peers' Raft messages back until `member::lifecycle` has confirmed this member's ID.
 //!
 //! It asks each peer in two ways: over HTTP, which etcd also serves, and by a note, which also works if only the peer can
 //! open connections.
@@ -12,7 +12,7 @@ use api::pb::raftpb::Message;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use member::bootstrap::{ExistingCluster, FirstContact, OpenError};
+use member::bootstrap::{ExistingCluster, FirstContact};
 use member::replicate::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -112,46 +112,45 @@ impl Gate {
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// Completes when enough of the `members` initial members have confirmed this member's ID.
-    ///
-    /// # Errors
-    /// The ID has run before.
-    pub async fn confirm(&self, node: &Node, members: usize) -> Result<(), OpenError> {
-        let mut contact = FirstContact::new(node.member_id(), node.cluster_id(), members);
-        while !contact.is_confirmed() {
-            let mut others = node.cluster().members();
-            others.retain(|member| member.id() != node.member_id());
-            let request = Bytes::from([&[MEMBERS_REQUEST], &self.incarnation.to_be_bytes()[..]].concat());
-            if let Some(transport) = node.transport() {
-                others
-                    .iter()
-                    .for_each(|member| _ = transport.send_note(member.id(), request.clone()));
-            }
-            let urls = others
+    /// See [`member::lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
+    pub async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
+        let mut others = node.cluster().members();
+        others.retain(|member| member.id() != node.member_id());
+        let request = Bytes::from([&[MEMBERS_REQUEST], &self.incarnation.to_be_bytes()[..]].concat());
+        if let Some(transport) = node.transport() {
+            others
                 .iter()
-                .flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
-            let ask = async |(id, url): (_, String)| (id, node.peers().members(&url, CALL_TIMEOUT).await);
-            let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
-            let mut timeout = CALL_TIMEOUT;
-            while let Ok(Some((id, response))) = tokio::time::timeout(timeout, responses.next()).await {
-                let Ok(remote) = response else { continue };
-                contact.hear(id, &remote.into())?;
-                if contact.is_confirmed() {
-                    timeout = OBJECTION_TIMEOUT;
-                }
-            }
-            if !contact.is_confirmed() && !self.reported.lock().is_empty() {
-                tokio::time::sleep(OBJECTION_TIMEOUT).await;
-            }
-            for (id, reported) in std::mem::take(&mut *self.reported.lock()) {
-                contact.hear(id, &reported)?;
-            }
-            if contact.is_confirmed() {
+                .for_each(|member| _ = transport.send_note(member.id(), request.clone()));
+        }
+        let urls = others
+            .iter()
+            .flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
+        let ask = async |(id, url): (_, String)| (id, node.peers().members(&url, CALL_TIMEOUT).await);
+        let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
+        let mut settles = |id, cluster: &ExistingCluster| contact.hear(id, cluster).is_err() || contact.is_confirmed();
+        let mut reports = Vec::new();
+        let mut is_settled = false;
+        loop {
+            let timeout = if is_settled { OBJECTION_TIMEOUT } else { CALL_TIMEOUT };
+            let Ok(Some((id, response))) = tokio::time::timeout(timeout, responses.next()).await else {
                 break;
+            };
+            if let Ok(cluster) = response.map(ExistingCluster::from) {
+                is_settled |= settles(id, &cluster);
+                reports.push((id, cluster));
             }
+        }
+        if !is_settled && !self.reported.lock().is_empty() {
+            tokio::time::sleep(OBJECTION_TIMEOUT).await;
+        }
+        for (id, cluster) in std::mem::take(&mut *self.reported.lock()) {
+            is_settled |= settles(id, &cluster);
+            reports.push((id, cluster));
+        }
+        if !is_settled {
             tokio::time::sleep(MIN_INTERVAL).await;
             let _ = tokio::time::timeout(POLL_INTERVAL, self.arrived.notified()).await;
         }
-        Ok(())
+        reports
     }
 }

@@ -38,10 +38,15 @@ pub struct Process {
 
 impl Process {
     /// # Errors
-    /// `--initial-cluster` cannot be resolved.
+    /// `--initial-cluster` cannot be resolved, or the disk fails.
     pub async fn perform(&self, action: Action) -> Result<Event, RunError> {
         Ok(match action {
             Action::Start(_) | Action::Stop(_) | Action::Exit(_) => unreachable!("the driver carries out {action:?}"),
+            Action::Contact(contact) => {
+                let member = self.running();
+                Event::Reported(member.gate.contact(&member.node, contact).await)
+            }
+            Action::Confirm => Event::Done(Ok(self.running().confirm()?)),
             Action::Observe(after) => Event::Observed(self.observe(after).await),
             Action::List => Event::Listed(pairs(&self.prepared.configured_cluster()?)),
             Action::Survey { after, urls } => Event::Surveyed(self.survey(after, urls).await),

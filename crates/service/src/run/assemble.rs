@@ -6,7 +6,7 @@ use api::MemberId;
 use audit::Audit;
 use config::startup::Prepared;
 use config::{Config, Feature};
-use member::bootstrap::{self, Note, OpenError, Unconfirmed};
+use member::bootstrap::{self, FirstContact, Note, OpenError, Unconfirmed};
 use member::cluster::Cluster;
 use member::fitness;
 use member::handles::Handles;
@@ -43,8 +43,9 @@ pub struct Assembled {
     pub files: Files,
     pub gate: Arc<Gate>,
     pub healing: Healing,
-    /// For an initial member that has not been confirmed: the record of that, and the number of initial members.
-    pub unconfirmed: Option<(Unconfirmed, usize)>,
+    pub unconfirmed: Unconfirmed,
+    /// `None` if the member is confirmed.
+    pub contact: Option<FirstContact>,
 }
 
 /// Builds the node and everything that its threads need. The transport connects to the members that are known before
@@ -61,7 +62,8 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         unconfirmed,
         is_unclean,
     } = opened;
-    let unconfirmed = unconfirmed.exists()?.then_some((unconfirmed, opened.members_at_commit));
+    let contact = FirstContact::new(opened.member_id, opened.cluster_id, opened.members_at_commit);
+    let contact = unconfirmed.exists()?.then_some(contact);
     let config = &prepared.config;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
@@ -75,7 +77,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let settings = settings(config, disk);
     let incarnation = node.ids().next();
     let gate = Arc::new(Gate::new(is_restored, incarnation));
-    if unconfirmed.is_some() {
+    if contact.is_some() {
         gate.close();
     }
     let removal = Arc::new(RemovalMonitor::default());
@@ -107,6 +109,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         files,
         gate,
         unconfirmed,
+        contact,
     })
 }
 

@@ -126,6 +126,9 @@ impl<'a> Driver<'a> {
 
     fn step(&mut self, event: Event) -> Action {
         let action = self.lifecycle.step(self.started.elapsed(), event);
+        if let Some(refusal) = self.lifecycle.take_refusal() {
+            self.failure = Some(refusal.into());
+        }
         self.publish();
         action
     }
@@ -148,19 +151,12 @@ impl<'a> Driver<'a> {
                 () = &mut stop => return Ok(Err(End::Requested)),
                 Some(notice) = async { self.notices.as_mut()?.recv().await } => notice,
             };
-            let is_ready = matches!(notice, Notice::Ready);
             match notice {
-                Notice::Confirmed => self.lifecycle.confirm(),
                 Notice::Ready => self.lifecycle.serve(),
                 Notice::Removed => return Ok(Err(End::Removed)),
-                Notice::Failed(error @ RunError::Open(_)) => {
-                    self.failure = Some(error);
-                    return Ok(Err(End::Failed));
-                }
-                Notice::Failed(error) => return Err(error),
             }
             publish(&mut self.lifecycle, &self.process, &self.shown, self.is_healing);
-            if is_ready && let Some(member) = &self.process.member {
+            if let Some(member) = &self.process.member {
                 log::info("ready to serve client requests", &[]);
                 member.serve_clients();
                 self.has_served = true;
@@ -188,13 +184,13 @@ impl<'a> Driver<'a> {
         };
         let limiter = open::connection_limiter()?;
         let assembled = assemble::assemble(opened)?;
-        let is_confirmed = assembled.unconfirmed.is_none();
+        let contact = assembled.contact.clone();
         let sockets = self.sockets.as_ref().expect("the process continues").try_clone()?;
         self.process.waiting = None;
         let member = RunningMember::start(assembled, sockets, limiter).await?;
         self.notices = Some(member.notices());
         self.process.member = Some(member);
-        Ok(Event::Started { is_confirmed })
+        Ok(Event::Started(contact))
     }
 
     async fn stop(&mut self, end: End) -> Result<(), RunError> {

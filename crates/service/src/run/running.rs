@@ -44,13 +44,9 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a running member reports of its own accord.
 pub enum Notice {
-    /// The peers have confirmed that this new member's ID has not run before.
-    Confirmed,
     /// It has applied its published name and client URLs, and so all entries before them.
     Ready,
     Removed,
-    /// It is new, but its peers know that its ID has run before, or the disk has failed.
-    Failed(RunError),
 }
 
 /// A member whose threads run.
@@ -64,8 +60,8 @@ pub struct RunningMember {
     threads: Threads,
     backup: Option<Backup>,
     exporting: Option<JoinHandle<()>>,
-    gate: Arc<Gate>,
-    unconfirmed: Option<(Unconfirmed, usize)>,
+    pub gate: Arc<Gate>,
+    unconfirmed: Unconfirmed,
     _scrubbing: Option<Sender<()>>,
     _transport: PeerTransport,
 }
@@ -91,6 +87,7 @@ impl RunningMember {
             gate,
             healing,
             unconfirmed,
+            contact: _,
         } = assembled;
         let (config, peer_runtime) = (&prepared.config, transport.runtime());
         let exporting = Tracer::start(config, node.leaving()).map(|(tracer, exporting)| {
@@ -164,22 +161,22 @@ impl RunningMember {
             node.removed().await;
             let _ = removal.send(Notice::Removed);
         });
-        let (node, gate, unconfirmed) = (self.node.clone(), self.gate.clone(), self.unconfirmed.clone());
-        let (ready, threshold) = (self.threads.readiness(), self.prepared.config.bootstrap_defrag_threshold_megabytes);
-        let confirmations = sender.clone();
-        let starting = async move {
-            if let Some((record, members)) = unconfirmed {
-                gate.confirm(&node, members).await?;
-                record.remove()?;
-                gate.open(&node);
-                let _ = confirmations.send(Notice::Confirmed);
-            }
+        let node = self.node.clone();
+        let ready = self.threads.readiness();
+        let threshold = self.prepared.config.bootstrap_defrag_threshold_megabytes;
+        tokio::spawn(async move {
             ready.await;
             defragment_at_startup(&node, threshold).await;
-            Ok(Notice::Ready)
-        };
-        tokio::spawn(async move { drop(sender.send(starting.await.unwrap_or_else(Notice::Failed))) });
+            let _ = sender.send(Notice::Ready);
+        });
         notices
+    }
+
+    /// See [`member::lifecycle::Action::Confirm`].
+    pub fn confirm(&self) -> std::io::Result<()> {
+        self.unconfirmed.remove()?;
+        self.gate.open(&self.node);
+        Ok(())
     }
 
     pub fn serve_clients(&self) {

@@ -24,6 +24,8 @@ const MAX_CALLERS: usize = 16;
 const CALLER_MEMORY: Duration = Duration::from_secs(10);
 /// Most starts are over by then. Their connections wait in the backlog, and get the member's own response.
 const START_GRACE: Duration = Duration::from_secs(1);
+/// A new member gives up if all of its peers refuse it, but waits this long for one that is starting, as it does for etcd.
+const PEER_START_GRACE: Duration = Duration::from_secs(10);
 /// How long the responses in flight can delay the member.
 const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -108,21 +110,11 @@ impl Waiting {
             }
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut stopping, mut shown) = (stop.subscribe(), shown.clone());
+        let mut stopping = stop.subscribe();
         let serving = async move {
-            tokio::select! {
-                _ = tokio::time::timeout(START_GRACE, shown.wait_for(|shown| shown.phase != Phase::Starting)) => {}
-                _ = stopping.wait_for(|stop| *stop) => return,
-            }
             let clients = ConnectionLimiter::new(host::connection_limit().unwrap_or(MAX_CONNECTIONS));
             for (listener, port) in ports {
-                let limiter = match port.kind {
-                    Kind::Client => clients.clone(),
-                    Kind::Peer | Kind::Metrics => ConnectionLimiter::evicting(MAX_CONNECTIONS),
-                };
-                let stop = stopping.clone();
-                let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stop.clone())));
-                tokio::spawn(accept::accept(listener, limiter, stopping.clone(), dispatch));
+                tokio::spawn(listen(listener, port, clients.clone(), stopping.clone()));
             }
             let _ = stopping.wait_for(|stop| *stop).await;
             let _ = tokio::time::timeout(STOP_TIMEOUT, closed.recv()).await;
@@ -151,6 +143,22 @@ impl Drop for Waiting {
         self.stop.send_replace(true);
         let _ = self.stopped.recv();
     }
+}
+
+async fn listen(listener: Listener, port: Arc<Port>, clients: ConnectionLimiter, mut stop: watch::Receiver<bool>) {
+    let grace = if port.kind == Kind::Peer { PEER_START_GRACE } else { START_GRACE };
+    let mut shown = port.shown.clone();
+    tokio::select! {
+        _ = tokio::time::timeout(grace, shown.wait_for(|shown| shown.phase != Phase::Starting)) => {}
+        _ = stop.wait_for(|stop| *stop) => return,
+    }
+    let limiter = match port.kind {
+        Kind::Client => clients,
+        Kind::Peer | Kind::Metrics => ConnectionLimiter::evicting(MAX_CONNECTIONS),
+    };
+    let stopping = stop.clone();
+    let dispatch = move |incoming| drop(tokio::spawn(serve(incoming, port.clone(), stop.clone())));
+    accept::accept(listener, limiter, stopping, dispatch).await;
 }
 
 async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::pb::raftpb::Message;
 use api::{ClusterId, MemberId};
-use member::bootstrap::{self, ExistingCluster, OpenError, repair};
+use member::bootstrap::{self, ExistingCluster, FirstContact, OpenError, Unconfirmed, repair};
 use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
 use member::join::{Admissions, Admit};
@@ -155,9 +155,18 @@ impl Cluster {
     fn result_of(&mut self, host: usize, action: Action) -> Result<Option<Event>, Stop> {
         Ok(Some(match action {
             Action::Start(entry) => return self.start_with(host, entry),
+            Action::Contact(_) => Event::Reported(self.contact(host)),
+            Action::Confirm => {
+                let target = &self.hosts[host];
+                Unconfirmed::new(&target.disk.dyn_disk(), &target.config).remove().map_err(stop)?;
+                self.reach("the peers confirmed a new initial member");
+                Event::Done(Ok(()))
+            }
             Action::Observe(_) => Event::Observed(self.observe_member(host)),
-            Action::Stop(_) => {
-                self.reach("a member voted until its copy was verified");
+            Action::Stop(end) => {
+                if end == End::Restart {
+                    self.reach("a member voted until its copy was verified");
+                }
                 return Ok(self.shut_down(host).then_some(Event::Done(Ok(()))));
             }
             Action::Exit(_) => {
@@ -248,11 +257,25 @@ impl Cluster {
             return Ok(None);
         };
         let found = repair::quarantine_of(&running.parts, &files).map_err(stop)?;
+        let contact = FirstContact::new(running.member, running.parts.cluster_id, running.parts.members_at_commit);
+        let is_unconfirmed = Unconfirmed::new(&disk, &config).exists().map_err(stop)?;
         self.process(host).quarantine = None;
         if let Some(found) = found {
             self.quarantine(host, found);
         }
-        Ok(Some(Event::Started { is_confirmed: true }))
+        Ok(Some(Event::Started(is_unconfirmed.then_some(contact))))
+    }
+
+    fn contact(&self, host: usize) -> Vec<(MemberId, ExistingCluster)> {
+        let peers = (0..self.hosts.len()).filter_map(|peer| self.reachable_at(host, &peer_url(peer)));
+        let statuses = peers.map(|peer| self.status(peer));
+        statuses.filter_map(|status| status.member.zip(status.cluster)).collect()
+    }
+
+    /// Whether the host's member must stay out of Raft.
+    pub(super) fn is_confirming(&self, host: usize) -> bool {
+        let process = self.hosts[host].process.as_ref();
+        process.is_some_and(|process| process.lifecycle.phase() == Phase::Confirming)
     }
 
     pub(super) fn quarantine(&mut self, host: usize, found: Quarantine) {

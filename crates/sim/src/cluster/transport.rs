@@ -20,7 +20,7 @@ impl Cluster {
             wire_len(m) << 8 | from as u64,
         ];
         let is_lost = self.network.is_cut(from, to) || self.network.is_too_large(from, to, wire_len(m));
-        if is_lost || self.hosts[to].incarnation.is_none() {
+        if is_lost || self.hosts[to].incarnation.is_none() || self.is_confirming(to) {
             self.trace.line(self.now, to, "lost: {m} of term {}, index {}, from m{f}", numbers);
             return;
         }
