@@ -1,5 +1,5 @@
 //! Architecture rules: the allowed dependencies in ARCHITECTURE.md, no OS access in core crates, and no module cycle in
-//! `service`.
+//! `member` or `service`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,8 +128,18 @@ fn core_crates_use_no_os_apis() {
 }
 
 #[test]
+fn the_modules_of_member_have_no_cycle() {
+    assert_no_module_cycle("member", "lifecycle", "bootstrap");
+}
+
+#[test]
 fn the_modules_of_service_have_no_cycle() {
-    let source = root().join("crates/service/src");
+    assert_no_module_cycle("service", "run", "node");
+}
+
+/// `user` is known to import `used`, which shows that the imports are found.
+fn assert_no_module_cycle(name: &str, user: &str, used: &str) {
+    let source = root().join("crates").join(name).join("src");
     let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut paths = vec![source.clone()];
     while let Some(path) = paths.pop() {
@@ -144,16 +154,28 @@ fn the_modules_of_service_have_no_cycle() {
         let top = path.strip_prefix(&source).expect("below src").iter().next().expect("a name");
         let module = top.to_string_lossy().trim_end_matches(".rs").to_owned();
         // Aliases and the modules that re-export them refer to each other.
-        if module == "deprecated" {
+        let is_test = path
+            .strip_prefix(&source)
+            .is_ok_and(|path| path.to_string_lossy().contains("tests"));
+        if module == "deprecated" || is_test {
             continue;
         }
-        let text = read(&path);
+        // Links in comments and the imports of unit tests are no dependencies.
+        let file = read(&path);
+        let code = file.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let mut text: String = code
+            .split_inclusive('\n')
+            .filter(|line| !line.trim_start().starts_with("//"))
+            .collect();
+        if path == source.join(top) || path == source.join(top).join("mod.rs") {
+            text = text.replace("super::", "crate::");
+        }
         assert!(!text.contains("crate::{"), "{}: import each module separately", path.display());
         let name = |rest: &str| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
         let used: Vec<String> = text.split("crate::").skip(1).map(name).filter(|used| *used != module).collect();
         uses.entry(module).or_default().extend(used);
     }
-    assert!(uses["run"].contains("node"), "the imports were not found");
+    assert!(uses[user].contains(used), "the imports were not found");
     while let Some(leaf) = uses
         .keys()
         .find(|name| uses[*name].iter().all(|used| !uses.contains_key(used)))

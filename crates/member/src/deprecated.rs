@@ -61,6 +61,12 @@ pub mod duties {
     pub type Agreement = crate::duties::VersionMonitor;
 }
 
+pub mod lessor {
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "moved to `lease_call`")]
+    pub use crate::lease_call as call;
+}
+
 pub mod limits {
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "renamed to `NOSPACE_CLEAR_DELAY`")]
@@ -106,6 +112,16 @@ impl crate::cluster::MemberChange {
     #[deprecated(since = "0.2.0", note = "renamed to `apply`")]
     pub fn carry_out<'s>(&self, state: &'s mut crate::cluster::State) -> Option<&'s crate::cluster::Member> {
         self.apply(state)
+    }
+}
+
+impl crate::cluster::guards::Guards<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "use `Replicator::successor`")]
+    pub fn successor(&self) -> Option<api::MemberId> {
+        let others = self.members.iter().filter(|member| !member.is_learner && member.id() != self.local);
+        let connected = others.filter_map(|member| Some(((self.uptime)(member.id())?, member.id())));
+        connected.max().map(|(_, id)| id)
     }
 }
 

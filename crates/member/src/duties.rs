@@ -15,10 +15,10 @@ use prost::Message;
 
 use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, Downgrade, Version};
+use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::lessor::Lessor;
 use crate::limits::{LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_LIMIT, VERSION_INTERVAL};
 use crate::propose::{Body, RequestIds, wrap};
-use crate::replicate::{EntryKind, Proposal, ProposalId};
 use crate::stats::Progress;
 
 pub use crate::deprecated::duties::*;

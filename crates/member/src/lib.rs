@@ -15,7 +15,7 @@
 //! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route`] derives from those
 //!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`prefix_quota`], [`lessor::call`], [`cluster::guards`], [`removal`] and [`maintenance`].
+//!    [`admission::gate`], [`prefix_quota`], [`lease_call`], [`cluster::guards`], [`removal`] and [`maintenance`].
 //!
 //! [`lifecycle::Lifecycle`] decides when those steps begin and end, and repairs or joins in between.
 
@@ -29,9 +29,11 @@ pub mod database;
 mod deprecated;
 pub mod driver;
 pub mod duties;
+mod entry;
 pub mod fitness;
 pub mod handles;
 pub mod join;
+pub mod lease_call;
 pub mod lessor;
 pub mod lifecycle;
 pub mod limits;
@@ -43,6 +45,7 @@ pub mod quota;
 pub mod removal;
 pub mod repair;
 pub mod replicate;
+mod replication;
 pub mod request;
 pub mod snapshot;
 pub mod stats;

@@ -8,10 +8,13 @@ use std::time::Duration;
 use api::pb::etcdserverpb::{AlarmType, RequestHeader};
 use api::{Code, Error, MemberId, Status};
 use bytes::Bytes;
+use mvcc::MvccError;
 
 use super::{Content, Origin, Submission};
 use crate::handles::{Handles, Uptime};
+use crate::prefix_quota::{PrefixQuotas, Ticket, Verdict, View};
 use crate::propose::{Body, wrapped_len};
+use crate::request::Request;
 
 /// The limits on writes.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +46,35 @@ pub fn check_space(member: &Handles, cost: u64) -> Space {
         Space::Full
     } else {
         Space::RaiseAlarm
+    }
+}
+
+impl PrefixQuotas {
+    /// # Errors
+    /// The store cannot be read.
+    pub fn check(
+        &self,
+        member: &Handles,
+        request: &Request,
+        view: View,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Verdict, MvccError> {
+        self.check_in_turn(member, request, view, None, now)
+    }
+
+    /// As [`PrefixQuotas::check`]. With a ticket, a write that has to wait keeps its place before later ones.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn check_in_turn(
+        &self,
+        member: &Handles,
+        request: &Request,
+        view: View,
+        ticket: Option<&mut Ticket>,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Verdict, MvccError> {
+        self.verdict(&member.store, &member.cluster, request, view, ticket, now)
     }
 }
 

@@ -26,8 +26,8 @@ use bytes::Bytes;
 
 pub(crate) use self::queue::FairQueue;
 pub(crate) use self::window::Window;
+use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::propose::{Body, wrap, wrapped_len};
-use crate::replicate::{EntryKind, Proposal, ProposalId};
 use crate::request::summarize;
 
 /// Memory that a write takes in addition to its payload.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::schedule::Schedule;
 use super::{SMALL_BYTES, Submission};
-use crate::replicate::ProposalId;
+use crate::entry::ProposalId;
 
 /// A connection, and whether the flow holds its small writes.
 type FlowId = (u64, bool);

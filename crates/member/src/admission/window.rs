@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::SMALL_BYTES;
 use super::estimator::Estimator;
-use crate::replicate::ProposalId;
+use crate::entry::ProposalId;
 
 /// Small writes may use this much even when large ones fill the window.
 const SMALL_RESERVE: u64 = 64 << 10;

@@ -11,7 +11,7 @@ use api::{Code, LeaseId, Status};
 
 use super::{Applier, ApplyError, ApplyOutcome, Execution, Response};
 use crate::cluster::Version;
-use crate::replicate::Committed;
+use crate::entry::Committed;
 
 /// The inner error goes to the client. The outer one is fatal to the process.
 type Executed<T> = Result<Result<T, Status>, ApplyError>;

@@ -8,7 +8,7 @@ use backend::schema::{self, StorageVersion};
 
 use super::{Applier, ApplyError, ApplyEvent, ApplyOutcome, Response};
 use crate::cluster::{ChangeError, Downgrade, Member, MemberChange, Version, store};
-use crate::replicate::Committed;
+use crate::entry::Committed;
 
 impl Applier {
     /// An invalid change only advances the consistent index, and its proposer gets the error.

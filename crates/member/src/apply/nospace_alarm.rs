@@ -18,10 +18,10 @@ use api::{Error, MemberId, Status};
 use prost::Message;
 
 use super::{ApplyEvent, ApplyOutcome, Execution, Parts, RequestResult, Response};
+use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::limits::NOSPACE_CLEAR_DELAY;
 use crate::propose::{Body, wrap};
 use crate::quota;
-use crate::replicate::{EntryKind, Proposal, ProposalId};
 
 #[derive(Debug, Default)]
 pub(super) struct NoSpaceAlarm {

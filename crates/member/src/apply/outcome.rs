@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::auth::AuthResponse;
 use crate::cluster::{ChangeError, Member, Version};
-use crate::replicate::Proposal;
+use crate::entry::Proposal;
 use crate::request::Body;
 use crate::snapshot::DiskSnapshot;
 

@@ -3,7 +3,7 @@
 //! The driver applies such an entry on the current thread instead of waking the apply thread. This never affects the
 //! entry's result.
 
-use crate::replicate::{Committed, EntryKind};
+use crate::entry::{Committed, EntryKind};
 use crate::request;
 
 /// Larger entries cost more to copy than a thread costs to wake.

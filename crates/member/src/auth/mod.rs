@@ -25,23 +25,16 @@ use parking_lot::RwLock;
 
 use crate::lessor::Lessor;
 use crate::request::{AuthRequest, Request};
+use permit::Permit;
 use state::State;
 use tokens::SimpleTokens;
 
 pub use crate::deprecated::auth::*;
-pub(crate) use permit::Permit;
+pub use crate::request::AuthInfo;
 pub use state::{ROOT, check_name};
 
 /// The only auth error message that is missing from etcd's gRPC error table.
 pub(crate) const NO_PASSWORD_USER: &str = "auth: authentication failed, password was given for no password user";
-
-/// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AuthInfo {
-    pub username: String,
-    /// The auth revision at which the caller was authenticated; 0 if it was not.
-    pub revision: u64,
-}
 
 /// The response to an auth request, without its header.
 #[derive(Clone, Debug, PartialEq)]
@@ -153,7 +146,7 @@ impl Auth {
     /// # Errors
     /// As `check_read` and `check_root`.
     pub fn check_applied(&self, caller: &AuthInfo, request: &Request, leases: &Lessor) -> Result<(), Error> {
-        self.check(caller, |permit| request.permitted(permit, leases))
+        self.check(caller, |permit| permit.request(request, leases))
     }
 
     /// Whether a JWT was issued since its user's last password change, and the user still exists. Apply cannot check

@@ -1,16 +1,13 @@
-//! etcd's authorization rules for keys, leases and administration. The table in `request/kinds.rs` assigns a rule to
-//! each kind of request.
+//! etcd's authorization rules for keys, leases and administration.
 
 use api::pb::etcdserverpb::request_op::Request as Op;
-use api::pb::etcdserverpb::{
-    AuthRoleGetRequest, AuthUserGetRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
-};
+use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use api::{Error, LeaseId};
 
 use super::AuthInfo;
 use super::state::{Account, State};
 use crate::lessor::Lessor;
+use crate::request::{AuthRequest, Request};
 
 /// Evaluates the rules for one caller against one auth state.
 pub struct Permit<'s> {
@@ -65,11 +62,7 @@ impl Permit<'_> {
         keys.iter().try_for_each(|key| rule(self, key, b""))
     }
 
-    pub fn range(&self, range: &RangeRequest, _: &Lessor) -> Result<(), Error> {
-        self.read(&range.key, &range.range_end)
-    }
-
-    pub fn put(&self, put: &PutRequest, leases: &Lessor) -> Result<(), Error> {
+    fn put(&self, put: &PutRequest, leases: &Lessor) -> Result<(), Error> {
         self.write(&put.key, b"")?;
         // A caller that may not revoke the lease must not attach a key to it.
         self.lease(leases, LeaseId(put.lease), Self::write)?;
@@ -79,7 +72,7 @@ impl Permit<'_> {
         Ok(())
     }
 
-    pub fn delete(&self, delete: &DeleteRangeRequest, _: &Lessor) -> Result<(), Error> {
+    fn delete(&self, delete: &DeleteRangeRequest) -> Result<(), Error> {
         self.write(&delete.key, &delete.range_end)?;
         if delete.prev_kv {
             self.read(&delete.key, &delete.range_end)?;
@@ -97,38 +90,40 @@ impl Permit<'_> {
 
     fn op(&self, op: &RequestOp, leases: &Lessor) -> Result<(), Error> {
         match &op.request {
-            Some(Op::RequestRange(range)) => self.range(range, leases),
+            Some(Op::RequestRange(range)) => self.read(&range.key, &range.range_end),
             Some(Op::RequestPut(put)) => self.put(put, leases),
-            Some(Op::RequestDeleteRange(delete)) => self.delete(delete, leases),
+            Some(Op::RequestDeleteRange(delete)) => self.delete(delete),
             Some(Op::RequestTxn(inner)) => inner.enter(|txn| self.txn(txn, leases)),
             None => Ok(()),
         }
     }
 
-    pub fn revoke(&self, revoke: &LeaseRevokeRequest, leases: &Lessor) -> Result<(), Error> {
-        self.lease(leases, LeaseId(revoke.id), Self::write)
-    }
-
-    pub fn anybody<M>(&self, _: &M, _: &Lessor) -> Result<(), Error> {
-        Ok(())
-    }
-
-    pub fn root<M>(&self, _: &M, _: &Lessor) -> Result<(), Error> {
-        self.require_root()
-    }
-
-    /// Any user may read their own account.
-    pub fn user(&self, get: &AuthUserGetRequest, _: &Lessor) -> Result<(), Error> {
-        if get.name == self.caller.username {
-            Ok(())
-        } else {
-            self.require_root()
+    /// The check at apply. It has no default arm, so a new kind of request does not compile until it has a rule.
+    pub fn request(&self, request: &Request, leases: &Lessor) -> Result<(), Error> {
+        use Request as R;
+        match request {
+            R::Range(range) => self.read(&range.key, &range.range_end),
+            R::Put(put) => self.put(put, leases),
+            R::DeleteRange(delete) => self.delete(delete),
+            R::Txn(txn) => self.txn(txn, leases),
+            R::LeaseRevoke(revoke) => self.lease(leases, LeaseId(revoke.id), Self::write),
+            R::Auth(request) => self.auth_request(request),
+            // These are authorized before they are proposed, or only members propose them.
+            R::Nothing | R::Compaction(_) | R::LeaseGrant(_) | R::LeaseCheckpoint(_) | R::Alarm(_) => Ok(()),
+            R::ClusterVersionSet(_) | R::ClusterMemberAttrSet(_) => Ok(()),
+            R::DowngradeInfoSet(_) | R::DowngradeVersionTest(_) => Ok(()),
         }
     }
 
-    /// Any user may read the roles that they have.
-    pub fn role(&self, get: &AuthRoleGetRequest, _: &Lessor) -> Result<(), Error> {
-        if self.has_role(&get.role) { Ok(()) } else { self.require_root() }
+    fn auth_request(&self, request: &AuthRequest) -> Result<(), Error> {
+        use AuthRequest as R;
+        match request {
+            R::Authenticate(_) | R::AuthStatus(_) => Ok(()),
+            // Any user may read their own account, and the roles that they have.
+            R::AuthUserGet(get) if get.name == self.caller.username => Ok(()),
+            R::AuthRoleGet(get) if self.has_role(&get.role) => Ok(()),
+            _ => self.require_root(),
+        }
     }
 
     fn has_role(&self, role: &str) -> bool {

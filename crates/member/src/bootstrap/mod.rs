@@ -36,6 +36,7 @@ use crate::auth::Auth;
 use crate::cluster::{Cluster, LoadError, Member};
 use crate::database::{DatabaseFile, UnsupportedDatabase};
 use crate::duties::{Duties, DutiesConfig};
+use crate::handles::Handles;
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
 use crate::quota::Quota;
@@ -86,6 +87,25 @@ pub struct Opened {
     pub unfinished_compaction: Option<mvcc::CompactJob>,
     /// What startup found or repaired, for the driver to log.
     pub notes: Vec<Note>,
+}
+
+impl Handles {
+    pub fn of(opened: &Opened) -> Handles {
+        Handles {
+            member_id: opened.member_id,
+            cluster_id: opened.cluster_id,
+            store: opened.store.clone(),
+            backend: opened.backend.clone(),
+            lessor: opened.lessor.clone(),
+            cluster: opened.cluster.clone(),
+            alarms: opened.alarms.clone(),
+            auth: opened.auth.clone(),
+            quota: opened.quota,
+            prefix_quotas: opened.applier.prefix_quotas().clone(),
+            ids: opened.ids.clone(),
+            progress: opened.progress.clone(),
+        }
+    }
 }
 
 impl Opened {

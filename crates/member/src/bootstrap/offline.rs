@@ -17,10 +17,10 @@ use super::{Config, OpenError};
 use crate::apply::{Applier, ApplyError, ApplyOutcome, Parts};
 use crate::cluster::Cluster;
 use crate::database::DatabaseFile;
+use crate::entry::Committed;
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
 use crate::quota::Quota;
-use crate::replicate::Committed;
 use crate::stats::Progress;
 
 pub use crate::deprecated::bootstrap_offline::*;

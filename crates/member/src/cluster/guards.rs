@@ -8,13 +8,15 @@ use std::time::Duration;
 use api::{Error, MemberId};
 
 use super::Member;
-use crate::handles::Uptime;
-use crate::replicate::ReplicationStatus;
+use crate::replication::ReplicationStatus;
 
 /// How long a connection must have been up for its member to count as connected.
 pub const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// The share of the leader's Raft log that a learner needs for promotion.
 const READY_SHARE: f64 = 0.9;
+
+/// How long the connection to another member has been up; `None` while it is down.
+pub type Uptime<'a> = &'a dyn Fn(MemberId) -> Option<Duration>;
 
 /// Why a change is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,13 +128,6 @@ impl Guards<'_> {
         let up = self.voters().filter(|member| self.is_up(member.id())).count();
         up.checked_sub(quorum(self.voters().count() + 1))
     }
-
-    /// The voter that takes over leadership from this member: the one that has been connected longest.
-    pub fn successor(&self) -> Option<MemberId> {
-        let others = self.voters().map(Member::id).filter(|id| *id != self.local);
-        let connected = others.filter_map(|id| Some(((self.uptime)(id)?, id)));
-        connected.max().map(|(_, id)| id)
-    }
 }
 
 fn quorum(voters: usize) -> usize {
@@ -142,7 +137,7 @@ fn quorum(voters: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replicate::PeerStatus;
+    use crate::replication::PeerStatus;
 
     /// Member 1 checks. `v` is a connected voter, `V` one that has not started, `d` one that is down, `l` a learner and
     /// `x` a learner that is down.

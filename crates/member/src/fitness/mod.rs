@@ -6,23 +6,28 @@
 //!
 //! Its clock counts ticks, so a member that was paused blames neither itself nor its peers for that time.
 
+mod limiter;
 mod pace;
 mod peers;
 mod placement;
 mod progress;
 pub mod redirect;
 mod report;
+mod successor;
 mod verdict;
 
 use std::time::Duration;
 
 use api::MemberId;
 
-pub use placement::{OUTAGE_ELECTIONS, Transfer, TransferCause};
+pub use limiter::OUTAGE_ELECTIONS;
+pub use placement::{Transfer, TransferCause};
 pub use report::Report;
+pub(crate) use successor::Reason;
 pub use verdict::{Cause, Outlook, Verdict};
 
-use crate::replicate::PeerStatus;
+use crate::replication::PeerStatus;
+use limiter::Limiter;
 use pace::Pace;
 use peers::Peers;
 use placement::Placement;
@@ -157,6 +162,7 @@ pub(crate) struct Fitness {
     pace: Pace,
     peers: Peers,
     placement: Placement,
+    limiter: Limiter,
     verdict: Verdict,
     /// When a wait last reached an election timeout.
     troubled_at: Duration,
@@ -193,6 +199,7 @@ impl Fitness {
             pace: Pace::new(tick, election, settings.delays.slow),
             peers: Peers::new(id.0, election),
             placement: Placement::default(),
+            limiter: Limiter::new(settings.delays.transfer_interval, election),
             verdict: Verdict::Fit,
             troubled_at: Duration::ZERO,
             can_lead: false,
@@ -208,10 +215,6 @@ impl Fitness {
 
     pub fn verdict(&self) -> Verdict {
         self.verdict
-    }
-
-    pub fn steps_aside(&self) -> bool {
-        self.settings.steps_aside
     }
 
     pub fn probe_sent(&mut self, id: u64, now: Duration) {
@@ -237,7 +240,7 @@ impl Fitness {
     }
 
     pub fn receive(&mut self, from: MemberId, report: Report) {
-        self.placement.adopt(&report.transfers);
+        self.limiter.adopt(&report.transfers);
         self.peers.receive(from.0, report, self.clock);
     }
 
@@ -291,10 +294,16 @@ impl Fitness {
         }
     }
 
-    pub fn tick(&mut self, seen: &Observation) -> Actions {
+    /// The part of [`Fitness::tick`] that [`Fitness::successor`] and [`Fitness::step_down`] need.
+    pub fn advance(&mut self, seen: &Observation) {
         self.clock += self.tick;
         self.peers.tick(seen, self.clock);
         self.placement.tick(seen, self.id, self.clock, self.tick);
+        self.limiter.tick(self.tick, seen.leader == self.id);
+    }
+
+    pub fn tick(&mut self, seen: &Observation) -> Actions {
+        self.advance(seen);
         self.probes.follow(seen.leader);
         if seen.members.len() < 2 {
             self.probes = Probes::default();
@@ -473,7 +482,7 @@ impl Fitness {
             hears: self.peers.heard().collect(),
             checked: self.peers.checked().collect(),
             reaches: self.peers.reached().collect(),
-            transfers: self.placement.transfers(),
+            transfers: self.limiter.record(),
             is_quarantined: self.is_quarantined,
         };
         self.report.clone()
@@ -481,7 +490,7 @@ impl Fitness {
 
     /// The last report again, with the current record of transfers. `None` before the first one.
     pub fn repeat_report(&mut self) -> Option<Report> {
-        (self.report.sequence, self.report.transfers) = (self.report.sequence + 1, self.placement.transfers());
+        (self.report.sequence, self.report.transfers) = (self.report.sequence + 1, self.limiter.record());
         (self.report.election_us > 0).then(|| self.report.clone())
     }
 }

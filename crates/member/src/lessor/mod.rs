@@ -5,7 +5,6 @@
 //! lessor, the primary, expires leases. Its scans return the leases to revoke, and each revocation goes through the
 //! Raft log. The caller supplies the time.
 
-pub mod call;
 mod lease;
 mod promote;
 mod queue;
@@ -21,6 +20,7 @@ use api::pb::etcdserverpb::LeaseCheckpoint;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
+pub use crate::deprecated::lessor::*;
 use crate::limits::LEASE_CHECKPOINT_INTERVAL;
 use lease::Lease;
 use queue::Queue;

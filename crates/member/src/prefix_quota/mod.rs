@@ -27,7 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use quotas::REJECTED;
 use smallvec::SmallVec;
 
-use crate::handles::Handles;
+use crate::cluster::Cluster;
 use crate::request::Request;
 use charges::{Charge, Charges};
 pub use charges::{check_settings, reaches_settings};
@@ -148,25 +148,11 @@ impl PrefixQuotas {
         Ticket::new(self.inner.tickets.fetch_add(1, Relaxed), Arc::new(wake))
     }
 
-    /// # Errors
-    /// The store cannot be read.
-    pub fn check(
+    /// The verdict on a write. With a ticket, a write that has to wait keeps its place before later ones.
+    pub(crate) fn verdict(
         &self,
-        member: &Handles,
-        request: &Request,
-        view: View,
-        now: impl FnOnce() -> Duration,
-    ) -> Result<Verdict, MvccError> {
-        self.check_in_turn(member, request, view, None, now)
-    }
-
-    /// As [`PrefixQuotas::check`]. With a ticket, a write that has to wait keeps its place before later ones.
-    ///
-    /// # Errors
-    /// The store cannot be read.
-    pub fn check_in_turn(
-        &self,
-        member: &Handles,
+        store: &mvcc::Store,
+        cluster: &Cluster,
         request: &Request,
         view: View,
         mut ticket: Option<&mut Ticket>,
@@ -178,8 +164,8 @@ impl PrefixQuotas {
         if !self.inner.has_quotas.load(Ordering::Acquire) {
             return Ok(Verdict::Admit(Reservation::default(), Vec::new()));
         }
-        let members = member.cluster.read(|state| state.members.len()).max(1) as u64;
-        let verdict = decide(&self.table(), &member.store, members, request, view, ticket.as_deref_mut())?;
+        let members = cluster.read(|state| state.members.len()).max(1) as u64;
+        let verdict = decide(&self.table(), store, members, request, view, ticket.as_deref_mut())?;
         if let Some(ticket) = ticket.filter(|_| !matches!(verdict, Verdict::Wait)) {
             ticket.leave();
         }

@@ -8,7 +8,6 @@ mod wrap;
 
 pub use ids::RequestIds;
 pub use waiters::Waiters;
-pub(crate) use wrap::HEADER_TAG;
 pub use wrap::{wrap, wrapped_len};
 
 pub use crate::request::Body;

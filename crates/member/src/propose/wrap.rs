@@ -5,10 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::request::Body;
-
-/// The header's field number in `InternalRaftRequest`.
-pub(crate) const HEADER_TAG: u32 = 100;
+use crate::request::{Body, HEADER_TAG};
 
 /// Builds an entry's data from a header (the request ID and, with auth, the user) and `raw`, the request in its
 /// canonical encoding. The fields are in the order of their numbers, as etcd writes them.

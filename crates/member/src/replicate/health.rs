@@ -8,32 +8,49 @@ use bytes::Bytes;
 use raft::Role;
 use world::recovery::{RecoveryPath, mark};
 
+use super::start::Intervals;
 use super::{Effect, Effects, LogAck, PeerStatus, Replicator};
-use crate::fitness::{Fitness, Observation, Settings, Transfer, TransferCause};
+use crate::fitness::{DEFAULT_PRIORITY, Delays, Fitness, Observation, Reason, Settings, Transfer, TransferCause};
 
 /// More than a jumbo frame.
 const LARGE_WRITE_BYTES: u64 = 10_000;
 
 /// The fitness state machine, and what the replicator measures for it.
 pub(super) struct Health {
-    pub fitness: Fitness,
+    fitness: Fitness,
+    /// Otherwise the member behaves like etcd: it judges nothing, and the status of all its peers is unknown.
+    is_enabled: bool,
     /// One WAL batch at a time is timed: this one, since then.
     timed_sync: Option<(LogAck, Duration)>,
-    /// The tick from which a quarantined leader tries again to transfer leadership.
-    next_damage_transfer: u64,
+}
+
+impl Health {
+    pub fn disabled(member: MemberId, intervals: &Intervals) -> Health {
+        let settings = Settings {
+            steps_aside: false,
+            priority: DEFAULT_PRIORITY,
+            delays: Delays::DEFAULT,
+        };
+        Health {
+            fitness: Fitness::new(member, settings, intervals.tick, intervals.election, 0),
+            is_enabled: false,
+            timed_sync: None,
+        }
+    }
+
+    fn enabled(&mut self) -> Option<&mut Fitness> {
+        self.is_enabled.then_some(&mut self.fitness)
+    }
 }
 
 impl Replicator {
     /// Makes this member judge its fitness, and exchange reports with its peers. Call it before the first step.
     pub fn enable_fitness(&mut self, settings: Settings) {
-        let (tick, election) = (self.intervals.tick, self.intervals.election);
         // Request IDs begin with the startup time.
-        let fitness = Fitness::new(self.member, settings, tick, election, self.ids.next() & (u64::MAX >> 16));
-        self.health = Some(Health {
-            fitness,
-            timed_sync: None,
-            next_damage_transfer: 0,
-        });
+        let sequence = self.ids.next() & (u64::MAX >> 16);
+        let Intervals { tick, election, .. } = self.intervals;
+        self.health.fitness = Fitness::new(self.member, settings, tick, election, sequence);
+        self.health.is_enabled = true;
     }
 
     /// Reverses [`super::Input::Quarantine`].
@@ -42,18 +59,18 @@ impl Replicator {
     }
 
     pub(super) fn fitness(&self) -> Option<&Fitness> {
-        self.health.as_ref().map(|health| &health.fitness)
+        self.health.is_enabled.then_some(&self.health.fitness)
     }
 
     pub(super) fn with_fitness(&mut self, action: impl FnOnce(&mut Fitness)) {
-        if let Some(health) = &mut self.health {
-            action(&mut health.fitness);
+        if let Some(fitness) = self.health.enabled() {
+            action(fitness);
         }
     }
 
-    /// The best voter to take over from this leader. It needs [`Replicator::enable_fitness`].
+    /// The best voter to take over from this leader, which is leaving.
     pub fn successor(&self) -> Option<MemberId> {
-        self.fitness()?.successor(&self.observe())
+        Some(self.health.fitness.successor(&self.observe(), Reason::Leaving)?.id)
     }
 
     pub(super) fn observe(&self) -> Observation {
@@ -80,13 +97,17 @@ impl Replicator {
     }
 
     pub(super) fn tick_fitness(&mut self, effects: &mut Effects) {
-        if self.health.is_none() || self.is_stopping() {
+        if self.is_stopping() {
             return;
+        }
+        if !self.health.is_enabled {
+            let seen = self.observe();
+            return self.health.fitness.advance(&seen);
         }
         self.note_applied();
         let seen = self.observe();
         self.backlog.window.largest_logged = 0;
-        let Some(Health { fitness, .. }) = &mut self.health else { return };
+        let fitness = &mut self.health.fitness;
         let actions = fitness.tick(&seen);
         self.progress.set_fitness(fitness.verdict(), fitness.outlook(&seen));
         self.progress.set_longest_wait(actions.wait);
@@ -111,18 +132,18 @@ impl Replicator {
     /// Changes the fitness state, and tells the peers before a transfer that follows. Otherwise an arbiter that takes
     /// over would act on the old state at its first tick.
     pub(super) fn announce(&mut self, effects: &mut Effects, change: impl FnOnce(&mut Fitness)) {
-        let Some(Health { fitness, .. }) = &mut self.health else { return };
+        let Some(fitness) = self.health.enabled() else { return };
         change(fitness);
         effects.extend(fitness.repeat_report().map(|report| Effect::Report(Box::new(report))));
     }
 
     /// Requests a read index apart from the clients' reads, which must not wait for a request that was lost.
     pub(super) fn probe(&mut self) {
-        let Some(Health { fitness, .. }) = self.health.as_mut().filter(|_| !self.node.is_only_member()) else {
+        if !self.health.is_enabled || self.node.is_only_member() {
             return;
-        };
+        }
         let id = self.ids.next();
-        fitness.probe_sent(id, self.now);
+        self.health.fitness.probe_sent(id, self.now);
         if self.leader != 0 && self.knows_commit_index() {
             self.node.read_index(Bytes::copy_from_slice(&id.to_be_bytes()));
         }
@@ -137,21 +158,19 @@ impl Replicator {
     pub(super) fn note_applied(&mut self) {
         // `self.applied` already includes a snapshot that is still being installed.
         let applied = self.progress.applied().0;
-        if let Some(at) = self.health.as_mut().and_then(|health| health.fitness.applied(applied)) {
+        if let Some(at) = self.health.enabled().and_then(|fitness| fitness.applied(applied)) {
             self.progress.set_current_at(at);
         }
     }
 
     pub(super) fn time_sync(&mut self, ack: LogAck) {
-        if let Some(health) = &mut self.health {
-            health.timed_sync.get_or_insert((ack, self.now));
-        }
+        self.health.timed_sync.get_or_insert((ack, self.now));
     }
 
     pub(super) fn note_synced(&mut self, ack: LogAck) {
-        let Some(health) = &mut self.health else { return };
-        if let Some((_, since)) = health.timed_sync.take_if(|(timed, _)| *timed <= ack) {
-            health.fitness.synced(self.now.saturating_sub(since));
+        if let Some((_, since)) = self.health.timed_sync.take_if(|(timed, _)| *timed <= ack) {
+            let took = self.now.saturating_sub(since);
+            self.with_fitness(|fitness| fitness.synced(took));
         }
     }
 
@@ -164,39 +183,24 @@ impl Replicator {
         is_ahead_of_own_wal && !self.fitness().is_some_and(Fitness::is_commit_overdue)
     }
 
-    /// Transfers leadership because a disk has stalled.
-    pub(super) fn transfer_for_stalled_disk(&mut self, effects: &mut Effects) {
-        let target = match self.fitness().filter(|fitness| fitness.steps_aside()) {
-            Some(fitness) => fitness.relief(&self.observe()),
-            None => self.longest_active_log(),
-        };
-        if let Some(target) = target {
-            mark(RecoveryPath::LeadershipGivenAway);
-            let transfer = Transfer {
-                target,
-                cause: TransferCause::StalledDisk,
-                is_forced: false,
-            };
+    /// Gives up leadership because of this member's disk or data, if a successor exists and the limiter allows it.
+    pub(super) fn step_down(&mut self, cause: TransferCause, effects: &mut Effects) {
+        if !self.has_accepting_leader() {
+            return;
+        }
+        let seen = self.observe();
+        if let Some(transfer) = self.health.fitness.step_down(&seen, cause) {
+            if cause == TransferCause::StalledDisk {
+                mark(RecoveryPath::LeadershipGivenAway);
+            }
             self.start_transfer(transfer, effects);
         }
     }
 
     pub(super) fn transfer_if_quarantined(&mut self, effects: &mut Effects) {
-        let is_due = |health: &&Health| health.fitness.is_quarantined() && self.ticks >= health.next_damage_transfer;
-        let health = self.health.as_ref().filter(is_due).filter(|_| self.role == Role::Leader);
-        let Some(target) = health.and_then(|health| health.fitness.relief(&self.observe())) else {
-            return;
-        };
-        if let Some(health) = &mut self.health {
-            // Each failed attempt pauses writes for an election timeout.
-            health.next_damage_transfer = self.ticks + self.intervals.request;
+        if self.health.fitness.is_quarantined() {
+            self.step_down(TransferCause::Damaged, effects);
         }
-        let transfer = Transfer {
-            target,
-            cause: TransferCause::Damaged,
-            is_forced: false,
-        };
-        self.start_transfer(transfer, effects);
     }
 
     fn start_transfer(&mut self, transfer: Transfer, effects: &mut Effects) {

@@ -23,7 +23,7 @@ use super::storage::LogStorage;
 use super::wal_writes::WalWrites;
 use super::{Effect, Effects, Input, Proposal, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
-use crate::fitness::Fitness;
+use crate::fitness::{Fitness, TransferCause};
 use crate::limits::{
     MAX_APPLYING_BYTES, MAX_INFLIGHT_BYTES, MAX_INFLIGHT_MESSAGES, MAX_MESSAGE_BYTES, WRITE_BUDGET_BYTES,
 };
@@ -43,12 +43,9 @@ pub struct Replicator {
     pub(super) elections: Elections,
     pub(super) attempts: Attempts,
     pub(super) early: EarlyCommit,
-    /// `None` for a member that behaves like etcd.
-    pub(super) health: Option<Health>,
+    pub(super) health: Health,
     pub(super) write_budget: u64,
     pub(super) now: Duration,
-    /// The tick from which a stalled database may cause another leadership transfer.
-    next_stall_transfer: u64,
     /// For each batch at the applier: its last index, and the responses that Raft expects once it is applied.
     pub(super) applying: VecDeque<(u64, Vec<Message>)>,
     /// Proposals that no leader could accept yet, each with its arrival tick. They wait until the request timeout.
@@ -136,10 +133,9 @@ impl Replicator {
             elections: Elections::new(start.pre_vote, hard_state.term()),
             attempts: Attempts::default(),
             early: EarlyCommit::default(),
-            health: None,
+            health: Health::disabled(start.member, &intervals),
             write_budget: WRITE_BUDGET_BYTES,
             now: Duration::ZERO,
-            next_stall_transfer: 0,
             applying: VecDeque::new(),
             deferred: VecDeque::new(),
             leader: 0,
@@ -231,20 +227,19 @@ impl Replicator {
         self.ticks += 1;
         effects.extend(self.reads.tick(self.intervals.read_retry).map(Effect::ReadLate));
         let waited = self.wal_writes.tick();
-        let stalled = waited >= self.intervals.election;
         if waited == self.intervals.election {
             effects.push(Effect::LogStalled);
         }
-        let try_again = self.ticks.is_multiple_of(u64::from(self.intervals.election));
+        let is_wal_stalled = waited >= self.intervals.election + self.intervals.election / 2;
         self.tick_fitness(effects);
         if self.role == Role::Leader && self.removed && self.has_accepting_leader() {
             // It would only keep the others from electing a new leader.
-            if let Some(target) = self.longest_active_log() {
+            if let Some(target) = self.successor() {
                 mark(RecoveryPath::LeadershipGivenAway);
                 self.node.transfer_leader(target.0);
             }
-        } else if self.role == Role::Leader && stalled && try_again && self.commits_without_own_wal() {
-            self.transfer_for_stalled_disk(effects);
+        } else if self.role == Role::Leader && is_wal_stalled && self.commits_without_own_wal() {
+            self.step_down(TransferCause::StalledDisk, effects);
         } else {
             self.transfer_if_quarantined(effects);
         }
@@ -271,23 +266,9 @@ impl Replicator {
         self.leaving || self.removed
     }
 
-    /// The other active voter with the longest Raft log.
-    pub(super) fn longest_active_log(&self) -> Option<MemberId> {
-        let status = self.status();
-        let healthy = status
-            .peers
-            .iter()
-            .filter(|peer| peer.is_active && !peer.is_learner && peer.id != self.member);
-        healthy.max_by_key(|peer| peer.matched).map(|peer| peer.id)
-    }
-
     fn database_stalled(&mut self, effects: &mut Effects) {
         self.with_fitness(Fitness::database_stalled);
-        if self.role == Role::Leader && self.ticks >= self.next_stall_transfer {
-            // If every disk is stalled, leadership must not move at every tick.
-            self.next_stall_transfer = self.ticks + self.intervals.request;
-            self.transfer_for_stalled_disk(effects);
-        }
+        self.step_down(TransferCause::StalledDisk, effects);
     }
 
     /// At startup, advances the election timer once a peer is reachable, so that only about the random part of the

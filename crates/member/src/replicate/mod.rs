@@ -30,21 +30,17 @@ use std::sync::Arc;
 use api::pb::raftpb;
 use api::pb::walpb;
 use api::{LeaseId, MemberId, RaftIndex, Term};
-use bytes::Bytes;
 
 pub use election::{Election, ElectionCause};
 pub use machine::Replicator;
-pub use status::{PeerStatus, ReplicationStatus};
 pub use wal_reader::{WalRead, WalReader};
 
 use self::outgoing::Outgoing;
 use crate::admission::Submission;
+pub use crate::entry::{Committed, EntryKind, Proposal, ProposalId};
 use crate::fitness::{Report, Transfer, Verdict};
 use crate::propose::RequestIds;
-
-/// A request ID. It is in the entry's header, and is the key of the request's waiter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ProposalId(pub u64);
+pub use crate::replication::{PeerStatus, ReplicationStatus};
 
 /// The driver's token for a waiting linearizable read, or for a batch of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -55,35 +51,6 @@ pub struct ReadContext(pub u64);
 pub struct Witness {
     pub member: MemberId,
     pub term: Term,
-}
-
-/// The type of a Raft entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EntryKind {
-    /// A request, or a leader's empty entry.
-    Normal,
-    /// A membership change.
-    ConfChange,
-}
-
-/// The data of a future Raft entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
-    pub id: ProposalId,
-    pub kind: EntryKind,
-    pub data: Bytes,
-    /// This member made the proposal as the leader. It is dropped rather than deferred or forwarded, because it may be
-    /// stale under the next leader, which may have renewed the lease that it revokes.
-    pub of_leader: bool,
-}
-
-/// A committed entry for the applier.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    pub index: RaftIndex,
-    pub term: Term,
-    pub kind: EntryKind,
-    pub data: Bytes,
 }
 
 impl Committed {

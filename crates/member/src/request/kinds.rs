@@ -1,10 +1,9 @@
-//! The table of all request kinds in a Raft entry. Each row holds everything that is specific to one kind, and the
-//! types and their methods are generated from it.
+//! The table of all request kinds in a Raft entry. The types and their methods are generated from it.
+//! `auth/permit.rs` has the permission of each kind.
 
 use std::sync::LazyLock;
 
 pub use api::Body;
-use api::Error;
 use api::canonical::Layout;
 use api::pb::etcdserverpb as pb;
 use api::pb::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
@@ -13,15 +12,13 @@ use bytes::Bytes;
 use prost::{DecodeError, Message};
 
 use super::short::{always, never, short_txn};
-use crate::auth::Permit;
-use crate::lessor::Lessor;
 use crate::quota::{free, lease_cost, put_cost, txn_cost};
 
 macro_rules! kinds {
     (
-        $($kind:ident($message:ty) $reach:ident $cost:ident $short:ident $may:expr;)*
+        $($kind:ident($message:ty) $reach:ident $cost:ident $short:ident;)*
         @auth
-        $($auth:ident($auth_message:ty) $auth_may:expr;)*
+        $($auth:ident($auth_message:ty);)*
     ) => {
         /// A request as the applier dispatches it.
         #[derive(Clone, Debug, PartialEq)]
@@ -103,15 +100,6 @@ macro_rules! kinds {
                     Request::Auth(_) | Request::Nothing => false,
                 }
             }
-
-            /// Checks the caller's permissions at apply.
-            pub(crate) fn permitted(&self, permit: &Permit<'_>, leases: &Lessor) -> Result<(), Error> {
-                match self {
-                    Request::Nothing => Ok(()),
-                    $(Request::$kind(request) => $may(permit, request, leases),)*
-                    $(Request::Auth(AuthRequest::$auth(request)) => $auth_may(permit, request, leases),)*
-                }
-            }
         }
     };
 }
@@ -123,39 +111,38 @@ enum Reach {
     Cluster,
 }
 
-// `Permit::anybody` marks requests that are authorized before they are proposed, or that only members propose.
 kinds! {
-    // kind and message; what it affects; cost; whether it is short; permission
-    ClusterVersionSet(ClusterVersionSetRequest)           Cluster free       never     Permit::anybody;
-    ClusterMemberAttrSet(ClusterMemberAttrSetRequest)     Cluster free       never     Permit::anybody;
-    DowngradeInfoSet(DowngradeInfoSetRequest)             Cluster free       never     Permit::anybody;
-    DowngradeVersionTest(pb::DowngradeVersionTestRequest) Cluster free       never     Permit::anybody;
-    Range(pb::RangeRequest)                               Data    free       never     Permit::range;
-    Put(pb::PutRequest)                                   Data    put_cost   always    Permit::put;
-    DeleteRange(pb::DeleteRangeRequest)                   Data    free       never     Permit::delete;
-    Txn(pb::TxnRequest)                                   Data    txn_cost   short_txn Permit::txn;
-    Compaction(pb::CompactionRequest)                     Data    free       never     Permit::anybody;
-    LeaseGrant(pb::LeaseGrantRequest)                     Data    lease_cost never     Permit::anybody;
-    LeaseRevoke(pb::LeaseRevokeRequest)                   Data    free       never     Permit::revoke;
-    LeaseCheckpoint(pb::LeaseCheckpointRequest)           Cluster free       never     Permit::anybody;
-    Alarm(pb::AlarmRequest)                               Cluster free       never     Permit::anybody;
+    // kind and message; what it affects; cost; whether it is short
+    ClusterVersionSet(ClusterVersionSetRequest)           Cluster free       never;
+    ClusterMemberAttrSet(ClusterMemberAttrSetRequest)     Cluster free       never;
+    DowngradeInfoSet(DowngradeInfoSetRequest)             Cluster free       never;
+    DowngradeVersionTest(pb::DowngradeVersionTestRequest) Cluster free       never;
+    Range(pb::RangeRequest)                               Data    free       never;
+    Put(pb::PutRequest)                                   Data    put_cost   always;
+    DeleteRange(pb::DeleteRangeRequest)                   Data    free       never;
+    Txn(pb::TxnRequest)                                   Data    txn_cost   short_txn;
+    Compaction(pb::CompactionRequest)                     Data    free       never;
+    LeaseGrant(pb::LeaseGrantRequest)                     Data    lease_cost never;
+    LeaseRevoke(pb::LeaseRevokeRequest)                   Data    free       never;
+    LeaseCheckpoint(pb::LeaseCheckpointRequest)           Cluster free       never;
+    Alarm(pb::AlarmRequest)                               Cluster free       never;
     @auth
-    // kind and message; permission
-    Authenticate(pb::InternalAuthenticateRequest)                 Permit::anybody;
-    AuthEnable(pb::AuthEnableRequest)                             Permit::root;
-    AuthDisable(pb::AuthDisableRequest)                           Permit::root;
-    AuthStatus(pb::AuthStatusRequest)                             Permit::anybody;
-    AuthUserAdd(pb::AuthUserAddRequest)                           Permit::root;
-    AuthUserDelete(pb::AuthUserDeleteRequest)                     Permit::root;
-    AuthUserChangePassword(pb::AuthUserChangePasswordRequest)     Permit::root;
-    AuthUserGrantRole(pb::AuthUserGrantRoleRequest)               Permit::root;
-    AuthUserGet(pb::AuthUserGetRequest)                           Permit::user;
-    AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest)             Permit::root;
-    AuthRoleAdd(pb::AuthRoleAddRequest)                           Permit::root;
-    AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest)   Permit::root;
-    AuthRoleGet(pb::AuthRoleGetRequest)                           Permit::role;
-    AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest) Permit::root;
-    AuthRoleDelete(pb::AuthRoleDeleteRequest)                     Permit::root;
-    AuthUserList(pb::AuthUserListRequest)                         Permit::root;
-    AuthRoleList(pb::AuthRoleListRequest)                         Permit::root;
+    // kind and message
+    Authenticate(pb::InternalAuthenticateRequest);
+    AuthEnable(pb::AuthEnableRequest);
+    AuthDisable(pb::AuthDisableRequest);
+    AuthStatus(pb::AuthStatusRequest);
+    AuthUserAdd(pb::AuthUserAddRequest);
+    AuthUserDelete(pb::AuthUserDeleteRequest);
+    AuthUserChangePassword(pb::AuthUserChangePasswordRequest);
+    AuthUserGrantRole(pb::AuthUserGrantRoleRequest);
+    AuthUserGet(pb::AuthUserGetRequest);
+    AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest);
+    AuthRoleAdd(pb::AuthRoleAddRequest);
+    AuthRoleGrantPermission(pb::AuthRoleGrantPermissionRequest);
+    AuthRoleGet(pb::AuthRoleGetRequest);
+    AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest);
+    AuthRoleDelete(pb::AuthRoleDeleteRequest);
+    AuthUserList(pb::AuthUserListRequest);
+    AuthRoleList(pb::AuthRoleListRequest);
 }

@@ -11,12 +11,17 @@ mod v2;
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field, string};
 
-use crate::auth::AuthInfo;
-use crate::propose::HEADER_TAG;
-
 pub(crate) use kinds::canonical;
 pub use kinds::{AuthRequest, Body, Request};
 pub use operations::Operation;
+
+/// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AuthInfo {
+    pub username: String,
+    /// The auth revision at which the caller was authenticated; 0 if it was not.
+    pub revision: u64,
+}
 
 /// An entry's content.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +58,8 @@ impl From<prost::DecodeError> for DecodeError {
 
 const ID_TAG: u32 = 1;
 const V2_TAG: u32 = 2;
+/// The header's field number in `InternalRaftRequest`.
+pub(crate) const HEADER_TAG: u32 = 100;
 
 /// Decodes the data of a normal entry.
 ///

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Deserialize;
 
+use super::AuthInfo;
 use super::{DecodeError, Decoded, Request};
-use crate::auth::AuthInfo;
 
 /// `etcdserverpb.Request`, as much of it as is needed.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use api::{Code, Error, MemberId, Status};
 use member::cluster::Member;
 use member::fitness::successor_wait;
-use member::lessor::call::RETRY_INTERVAL;
+use member::lease_call::RETRY_INTERVAL;
 use member::replicate::Input;
 use telemetry::log::{self, field};
 use tokio::sync::{Notify, oneshot};
@@ -139,12 +139,7 @@ impl Node {
         if !self.can_hand_over() {
             return;
         }
-        let target = if self.steps_aside() {
-            self.find_successor().await
-        } else {
-            self.with_guards(|guards| guards.successor())
-        };
-        let Some(target) = target else {
+        let Some(target) = self.find_successor().await else {
             if self.can_hand_over() {
                 log::warn("skipped the leadership transfer: no other voter is known to be able to lead", &[]);
             }

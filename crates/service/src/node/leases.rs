@@ -1,4 +1,4 @@
-//! Drives `member::lessor::call`: keep-alives and time-to-live requests.
+//! Drives `member::lease_call`: keep-alives and time-to-live requests.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
 use host::failpoint;
 use member::cluster::Member;
-use member::lessor::call::{self, Event, LeaseCall, Outcome, Query, Step};
+use member::lease_call::{self, Event, LeaseCall, Outcome, Query, Step};
 use member::lessor::{LeaseError, LeaseInfo};
 use member::propose::Body;
 use member::replicate::Witness;
@@ -58,7 +58,7 @@ impl Node {
     /// Renews a lease of a forwarded batch. Returns its TTL, 0 if it does not exist, and `None` if the renewal would
     /// have to wait.
     pub fn renew_at_once(&self, id: LeaseId) -> Option<i64> {
-        let outcome = call::renew_in_batch(&self.state, id, self.now())?;
+        let outcome = lease_call::renew_in_batch(&self.state, id, self.now())?;
         self.count_renewal(&outcome);
         Some(renewed_ttl(&outcome))
     }
@@ -78,7 +78,7 @@ impl Node {
     /// # Errors
     /// `NotFound` or `NotPrimary`.
     pub fn time_to_live_here(&self, id: LeaseId, keys: bool) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
-        call::time_to_live(&self.state, id, keys, self.now()).map(to_response)
+        lease_call::time_to_live(&self.state, id, keys, self.now()).map(to_response)
     }
 
     /// Gets a lease's remaining TTL from the leader; `None` if the lease does not exist.

@@ -2,7 +2,7 @@
 //! checks.
 
 use api::MemberId;
-use member::lessor::call;
+use member::lease_call;
 use member::maintenance::corruption::{self, PeerHash};
 use member::removal::{Probe, ProbeKind, ProbeResult, Reception, Step};
 use member::replicate::Input;
@@ -179,11 +179,11 @@ impl Cluster {
         self.reach("a lease request was forwarded");
         if !self.deliver(host, leader, None, Work::Forwarded(forward)) {
             let (incarnation, token) = forward.token;
-            self.schedule(1_000, Event::Work(host, incarnation, Work::Lease(token, call::Event::Failed)));
+            self.schedule(1_000, Event::Work(host, incarnation, Work::Lease(token, lease_call::Event::Failed)));
         }
     }
 
-    pub(super) fn respond_to_forward(&mut self, host: usize, forward: Forward, event: call::Event) {
+    pub(super) fn respond_to_forward(&mut self, host: usize, forward: Forward, event: lease_call::Event) {
         let (incarnation, token) = forward.token;
         self.deliver(host, forward.from, Some(incarnation), Work::Lease(token, event));
     }

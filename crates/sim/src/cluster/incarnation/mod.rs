@@ -30,7 +30,7 @@ use member::cluster::Version;
 use member::driver::{self, ApplyCommand};
 use member::duties::VersionMonitor;
 use member::handles::Handles;
-use member::lessor::call;
+use member::lease_call;
 use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
 use member::removal::RemovalDetector;
@@ -86,7 +86,7 @@ pub enum Work {
     Prepare(wal::PrepareJob),
     ReadWal(WalRead),
     /// The result of the wait of the lease call with this token.
-    Lease(u64, call::Event),
+    Lease(u64, lease_call::Event),
     Forwarded(Forward),
     AutoCompact,
     /// Checks a write against the prefix quotas again.
@@ -137,7 +137,7 @@ pub struct Output {
     /// Lease requests to forward, each with the leader's ID.
     pub forwards: Vec<(MemberId, Forward)>,
     /// Responses to lease requests that other members forwarded.
-    pub forward_responses: Vec<(Forward, call::Event)>,
+    pub forward_responses: Vec<(Forward, lease_call::Event)>,
     /// The round of a corruption check, and the revision whose hashes it needs.
     pub hash_request: Option<(u64, i64)>,
     pub mismatch: Option<Mismatch>,

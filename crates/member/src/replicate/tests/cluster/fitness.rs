@@ -86,7 +86,7 @@ impl TestCluster {
             Effect::CheckPaths if self.gray.fails_checks || self.gray.fails_checks_at == Some(at) => {}
             Effect::CheckPaths => {
                 let peers = peers.filter(|to| !self.gray.loses(at, *to, true) && !self.gray.loses(*to, at, true));
-                inputs.extend(peers.map(|to| (at, Input::PathChecked(id(to), self.members[to].health.is_some()))));
+                inputs.extend(peers.map(|to| (at, Input::PathChecked(id(to), self.members[to].fitness().is_some()))));
             }
             Effect::Verdict(Verdict::Fit) => {}
             Effect::Verdict(verdict) => self.gray.unfit.push((at, verdict)),
@@ -337,6 +337,18 @@ fn a_stopping_leader_waits_for_the_next_report_of_a_voter_that_was_gone() {
         assert_eq!(cluster.members[0].successor(), None);
         cluster.run(successor_wait(SECOND));
         assert!(cluster.members[0].successor().is_some(), "after {steps} steps");
+    }
+}
+
+#[test]
+fn a_removed_leader_transfers_to_the_voter_with_the_highest_priority() {
+    for preferred in 1..4 {
+        let mut settings = [with_priority(100), DEFAULT, DEFAULT, DEFAULT];
+        settings[preferred] = with_priority(80);
+        let mut cluster = TestCluster::with_fitness(&settings);
+        cluster.step(0, removal(0));
+        cluster.run(SECOND / 2);
+        assert_eq!(cluster.leader(), preferred);
     }
 }
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 use api::pb::etcdserverpb::LeaseCheckpoint;
 use api::{Error, LeaseId, MemberId, Term};
 
-use super::{LeaseError, LeaseInfo};
 use crate::cluster::Member;
 use crate::handles::Handles;
+use crate::lessor::{LeaseError, LeaseInfo};
 
 /// The delay between two attempts to reach the leader.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
