@@ -48,6 +48,11 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> R
         );
     }
     let (own, cluster, members) = if joins(config) { join(config)? } else { new_cluster(config)? };
+    // An operator may have emptied only `snap` and the WAL. The old files' quarantine is not the new member's.
+    let files = config.repair_files(disk);
+    if exists(disk, &files.quarantine_path())? {
+        files.release().map_err(config.disk_error())?;
+    }
     if !joins(config) && members.len() > 1 {
         Unconfirmed::new(disk, config).create().map_err(config.disk_error())?;
     }
@@ -163,7 +168,9 @@ pub(super) fn finish(
     cluster: ClusterId,
     database: &Database,
 ) -> Result<(), OpenError> {
-    let is_new = log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 && log.start_found;
+    // A power loss can leave some or all of the entries without their hard state, and so without a membership.
+    let is_new =
+        log.entries.iter().all(|entry| entry.term() == 1) && log.hard_state.term.unwrap_or(0) == 0 && log.start_found;
     if !is_new || database.backend.consistent_index().0 > 0 || joins(config) {
         return Ok(());
     }
@@ -173,7 +180,8 @@ pub(super) fn finish(
     let formation = formation_of(config, cluster, std::iter::once(member));
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
     // It joined with the cluster's original flags, and stopped before it received an entry.
-    if (config.auto_join || cluster_id(&members) == cluster) && members.iter().all(|initial| initial.id() != member) {
+    let may_have_joined = config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();
+    if may_have_joined && members.iter().all(|initial| initial.id() != member) {
         return Ok(());
     }
     if own_id(config, &members) != member || cluster_id(&members) != cluster {
@@ -189,13 +197,17 @@ pub(super) fn finish(
         .zip(1..)
         .map(|(member, index)| conf_entry(&MemberChange::Add(member), index, 1))
         .collect();
+    if !entries.starts_with(&log.entries) {
+        // The flags have changed since. A leader will complete the Raft log.
+        return Ok(());
+    }
     let hard_state = raftpb::HardState {
         term: Some(1),
         vote: Some(0),
         commit: Some(entries.len() as u64),
     };
     log.wal.append(&WalBatch {
-        entries: &entries,
+        entries: &entries[log.entries.len()..],
         hard_state: Some(&hard_state),
     })?;
     log.wal.sync()?;

@@ -7,6 +7,7 @@ use api::pb::{raftpb, walpb};
 use api::{ClusterId, MemberId};
 use member::bootstrap::{self, Config, ExistingCluster, Note, OpenError, Opened};
 use member::cluster::{Member, MemberChange};
+use member::repair::{Evidence, Quarantine};
 use world::sim::{Fault, SimDisk};
 
 use crate::data_dirs::{self, unpack};
@@ -96,15 +97,20 @@ fn initial_members_write_the_same_entries_as_etcd() {
 #[test]
 fn bootstrap_survives_power_loss() {
     let (joiner, _) = joiner();
-    for config in [config("m2"), joiner] {
+    // The initial entries of a large cluster fill several sectors, and can survive without their hard state.
+    let mut large = config("m2");
+    large
+        .initial_cluster
+        .extend((4..=9).map(|n| (format!("m{n}"), format!("http://host{n}:2380"))));
+    for config in [config("m2"), large, joiner] {
         let intact = SimDisk::new();
         let expected = open(&intact, &config).expect("bootstraps").start;
-        for at in 1..=intact.calls() {
+        for (at, seed) in (1..=intact.calls()).flat_map(|at| (0..16).map(move |seed| (at, seed))) {
             let disk = SimDisk::new();
             disk.fault_at(at, Fault::PowerCut);
             let failure = open(&disk, &config).map(|opened| opened.backend.take_checksum_failure());
             assert!(!matches!(failure, Ok(None)), "call {at}");
-            let opened = open(&disk.crash(at), &config).unwrap_or_else(|error| panic!("call {at}: {error}"));
+            let opened = open(&disk.crash(at + seed), &config).unwrap_or_else(|error| panic!("call {at}: {error}"));
             assert_eq!(opened.start.entries, expected.entries, "call {at}");
             assert_eq!(opened.start.hard_state, expected.hard_state, "call {at}");
             assert_eq!(opened.start.member, expected.member, "call {at}");
@@ -278,4 +284,16 @@ fn a_first_start_that_ends_before_the_wal_leaves_the_member_empty() {
     assert!(open(&disk, &config).is_err());
     assert!(disk.dyn_disk().exists(&config.db_path()).unwrap());
     assert!(bootstrap::is_empty(&disk.dyn_disk(), &config).unwrap());
+}
+
+#[test]
+fn a_new_member_does_not_inherit_the_quarantine_of_deleted_files() {
+    let (disk, config) = (SimDisk::new(), config("m1"));
+    let files = config.repair_files(&disk.dyn_disk());
+    disk.dyn_disk().create_dir_all(&config.member_dir(), 0o700).unwrap();
+    files
+        .record(&Quarantine::new(Evidence::Hash, "it differs"), Duration::ZERO)
+        .unwrap();
+    let opened = open(&disk, &config).unwrap();
+    assert_eq!(bootstrap::repair::quarantine_of(&opened, &files).unwrap(), None);
 }
