@@ -75,3 +75,17 @@ async fn a_member_that_cannot_dial_joins_a_new_cluster_but_not_again_without_its
     assert!(!cluster.specs[2].spawn().wait_for_exit(WAIT_TIMEOUT).success());
     assert!(cluster.log(2).contains("has already been bootstrapped"), "{}", cluster.log(2));
 }
+
+#[tokio::test]
+async fn a_member_does_not_confirm_itself_at_the_address_of_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut spec = named_spec(dir.path(), 0);
+    let port = spec.peer_port;
+    let absent = testkit::ports::free_port();
+    let initial = format!("m0=http://127.0.0.1:{port},m1=http://localhost:{port},m2=http://127.0.0.1:{absent}");
+    let flags = flags(0, &spec, "http", &initial, "new");
+    configure(&mut spec, dir.path(), 0, &flags, ConfigStyle::Equals);
+    let member = spec.spawn();
+    testkit::wait::wait_for_log(&member, "waiting for the other initial members", 1).await;
+    assert!(spec.data.join("member/unconfirmed").exists());
+}

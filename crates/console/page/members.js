@@ -32,7 +32,7 @@ export const version = (member) => (member.quorateVersion ? `Quorate ${member.qu
  * The doctor's states that are not critical.
  * @type {Record<string, string>}
  */
-const STATE_TONES = { up: "healthy", "up, unfit": "warning", "up, quarantined": "warning", "up, not examined": "neutral", unknown: "neutral" };
+const STATE_TONES = { up: "healthy", "up, unfit": "warning", "up, quarantined": "warning", "up, starting": "neutral", "up, stopping": "neutral", "up, not examined": "neutral", unknown: "neutral" };
 
 /**
  * With the time since the others lost contact with it.

@@ -94,6 +94,10 @@ impl<'e> Member<'e> {
         let is_set = |selector| self.scrapes().last().and_then(|scrape| scrape.sum(selector)) > Some(0.0);
         if is_set("quorate_state state=quarantined") || is_set("quorate_state state=distrusted") {
             "up, quarantined"
+        } else if is_set("quorate_state state=confirming") || is_set("quorate_state state=catching-up") {
+            "up, starting"
+        } else if is_set("quorate_state state=draining") {
+            "up, stopping"
         } else if is_set("quorate_state state=unfit") || is_set("quorate_unfit") {
             "up, unfit"
         } else {

@@ -149,6 +149,8 @@ pub struct ReportResponse {
     pub is_starting: bool,
     #[prost(message, repeated, tag = "20")]
     pub failures: ::prost::alloc::vec::Vec<Failure>,
+    #[prost(string, tag = "21")]
+    pub waiting_reason: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ReportResponse {
     const NAME: &'static str = "ReportResponse";

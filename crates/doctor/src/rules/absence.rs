@@ -278,5 +278,11 @@ pub(super) fn waiting(cluster: &Cluster<'_>) -> Vec<Finding> {
         let advice = "If that lasts, take the step that it names. A restart only makes it begin again.";
         Some(finding("member-waiting", Severity::Warning, member, &evidence, advice))
     };
-    cluster.evidence.probes.iter().filter_map(describe).collect()
+    let quote = |member: &Member<'_>| {
+        let reason = compat::strconv::printable(&member.report()?.waiting_reason);
+        let advice = "If that lasts, take the step that it names.";
+        (!reason.is_empty()).then(|| warning("member-waiting", member, &format!("It reports: {reason}."), advice))
+    };
+    let without_member = cluster.evidence.probes.iter().filter_map(describe);
+    without_member.chain(cluster.responding().filter_map(quote)).collect()
 }

@@ -129,6 +129,13 @@ fn a_waiting_process_is_quoted() {
 }
 
 #[test]
+fn a_running_member_that_waits_is_quoted() {
+    let mut evidence = healthy();
+    report(&mut evidence, 2).waiting_reason = "waiting to repair this member: make 16 MiB free".to_owned();
+    assert_first(&evidence, "member-waiting", "make 16 MiB free");
+}
+
+#[test]
 fn a_frozen_process_is_told_from_a_host_that_is_gone() {
     let mut evidence = healthy();
     evidence.probes[2]

@@ -98,7 +98,7 @@ impl Permit<'_> {
         }
     }
 
-    /// The check at apply. It has no default arm, so a new kind of request does not compile until it has a rule.
+    /// The check at apply. A new kind of request needs an arm here, and a new auth request needs root.
     pub fn request(&self, request: &Request, leases: &Lessor) -> Result<(), Error> {
         use Request as R;
         match request {

@@ -106,6 +106,10 @@ impl FirstContact {
         Ok(())
     }
 
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
     pub fn is_confirmed(&self) -> bool {
         self.confirmed.len() >= self.needed
     }

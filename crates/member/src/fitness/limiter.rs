@@ -25,8 +25,9 @@ pub(super) struct Limiter {
     interval: Duration,
     election: Duration,
     record: Transfers,
-    /// This member's attempts to give up its current leadership.
+    /// This member's attempts to give up its current leadership, and the cause of the last.
     attempts: u32,
+    last_cause: Option<TransferCause>,
     until_retry: Duration,
 }
 
@@ -37,6 +38,7 @@ impl Limiter {
             election,
             record: Transfers::default(),
             attempts: 0,
+            last_cause: None,
             until_retry: Duration::ZERO,
         }
     }
@@ -54,11 +56,16 @@ impl Limiter {
     pub fn tick(&mut self, tick: Duration, is_leader: bool) {
         self.record.age_us = self.record.age_us.saturating_add(micros(tick));
         self.record.pin_left_us = self.record.pin_left_us.saturating_sub(micros(tick));
-        // The pause outlasts the leadership. Otherwise two members that must not lead would pass it on at every tick.
         self.until_retry = self.until_retry.saturating_sub(tick);
         if !is_leader {
-            self.attempts = 0;
+            self.forget_attempts();
         }
+    }
+
+    /// The shortest pause remains. Otherwise two members that must not lead would pass leadership on at every tick.
+    fn forget_attempts(&mut self) {
+        self.attempts = 0;
+        self.until_retry = self.until_retry.min(RETRY_ELECTIONS * self.election);
     }
 
     /// Lets `target` lead for this long, whatever the priorities are.
@@ -75,7 +82,7 @@ impl Limiter {
     /// Whether a transfer may begin now. If so, it is counted.
     pub fn admits(&mut self, cause: TransferCause) -> bool {
         match cause {
-            TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged => self.admits_attempt(),
+            TransferCause::Arbiter | TransferCause::StalledDisk | TransferCause::Damaged => self.admits_attempt(cause),
             TransferCause::Reach | TransferCause::Slow | TransferCause::Priority => self.admits_after(self.backoff()),
             TransferCause::CannotReplicate => {
                 let pause = OUTAGE_ELECTIONS * self.election * self.record.streak.min(2);
@@ -84,12 +91,17 @@ impl Limiter {
         }
     }
 
-    fn admits_attempt(&mut self) -> bool {
+    fn admits_attempt(&mut self, cause: TransferCause) -> bool {
+        // A fault is more urgent than an arbiter's wish, and has other successors.
+        if self.last_cause == Some(TransferCause::Arbiter) && cause != TransferCause::Arbiter {
+            self.forget_attempts();
+        }
         if !self.until_retry.is_zero() {
             return false;
         }
         self.until_retry = self.election * (RETRY_ELECTIONS << self.attempts);
         self.attempts = MAX_DOUBLINGS.min(self.attempts + 1);
+        self.last_cause = Some(cause);
         true
     }
 
@@ -139,6 +151,16 @@ mod tests {
         assert_eq!(times(TransferCause::Reach, 500), [0, 60, 180, 420]);
         assert_eq!(times(TransferCause::CannotReplicate, 30), [0, 5, 15, 25]);
         assert_eq!(times(TransferCause::Damaged, 100), [0, 2, 6, 14, 30, 62, 94]);
+    }
+
+    #[test]
+    fn an_arbiters_failed_attempts_delay_neither_a_fault_nor_its_next_leadership() {
+        for (cause, keeps_leading) in [(TransferCause::StalledDisk, true), (TransferCause::Arbiter, false)] {
+            let mut limiter = Limiter::new(60 * SECOND, SECOND);
+            assert_eq!(admitted(&mut limiter, TransferCause::Arbiter, 31).last(), Some(&30));
+            limiter.tick(SECOND, keeps_leading);
+            assert_eq!(admitted(&mut limiter, cause, 3), [2]);
+        }
     }
 
     #[test]

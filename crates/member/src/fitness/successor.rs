@@ -60,8 +60,10 @@ struct Merit {
     is_caught_up: bool,
     is_fit: bool,
     is_willing: bool,
-    served: Served,
+    /// Only for a transfer that is meant to serve more members.
+    reach: Option<Served>,
     rank: Reverse<Rank>,
+    served: Served,
     has_report: bool,
     matched: u64,
 }
@@ -83,16 +85,15 @@ impl Fitness {
         if seen.leader != self.id {
             return None;
         }
-        let may_force = matches!(reason, Reason::Automatic(TransferCause::CannotReplicate | TransferCause::Reach));
-        let is_forced = |candidate: &Candidate<'_>| may_force && !candidate.is_ready;
+        let is_for_reach = matches!(reason, Reason::Automatic(TransferCause::CannotReplicate | TransferCause::Reach));
         let voters = seen.members.iter().filter(|member| !member.is_learner && member.id.0 != self.id);
         let best = voters
             .filter_map(|member| self.candidate(seen, member))
             .filter(|candidate| self.is_eligible(seen, candidate, reason))
-            .max_by_key(|candidate| self.merit(candidate, is_forced(candidate)))?;
+            .max_by_key(|candidate| self.merit(candidate, is_for_reach))?;
         Some(Successor {
             id: best.member.id,
-            is_forced: is_forced(&best),
+            is_forced: is_for_reach && !best.is_ready,
         })
     }
 
@@ -158,7 +159,8 @@ impl Fitness {
             && unknown.all(|other| reaches(&other))
     }
 
-    fn merit(&self, candidate: &Candidate<'_>, is_forced: bool) -> Merit {
+    fn merit(&self, candidate: &Candidate<'_>, is_for_reach: bool) -> Merit {
+        let is_forced = is_for_reach && !candidate.is_ready;
         let rank = self.rank(candidate.member.id.0);
         Merit {
             forced_index: match candidate.report {
@@ -168,8 +170,9 @@ impl Fitness {
             is_caught_up: !is_forced && self.placement.is_caught_up(candidate.member),
             is_fit: candidate.report.is_none_or(|report| report.can_lead && report.is_fit),
             is_willing: !rank.is_last_resort,
-            served: candidate.served,
+            reach: is_for_reach.then_some(candidate.served),
             rank: Reverse(rank),
+            served: candidate.served,
             has_report: candidate.report.is_some(),
             matched: candidate.member.matched,
         }

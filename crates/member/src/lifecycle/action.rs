@@ -170,6 +170,8 @@ pub struct Observation {
     /// It has recently applied all that the cluster had committed.
     pub is_current: bool,
     pub is_fit: bool,
+    /// The index of its last disk snapshot. A startup reads the WAL from there.
+    pub snapshot_index: u64,
     /// With the state of the files, which is read only for a quarantined member.
     pub quarantine: Option<(Quarantine, Local)>,
 }

@@ -188,7 +188,8 @@ impl Lifecycle {
             matches!(end, End::Requested | End::Removed),
             "only the lifecycle ends a member for {end:?}"
         );
-        if !self.phase.has_member() {
+        let has_stopped = matches!(self.pending, Pending::Discard);
+        if has_stopped || !self.phase.has_member() {
             return self.ask(Pending::Nothing, Action::Exit(end));
         }
         self.enter(Phase::Draining);
@@ -267,7 +268,7 @@ impl Lifecycle {
             return self.observe(Duration::ZERO);
         };
         self.enter(Phase::Confirming);
-        self.contacted(contact, &[])
+        self.seek_confirmation(contact)
     }
 
     fn contacted(&mut self, mut contact: FirstContact, reports: &[(MemberId, ExistingCluster)]) -> Action {
@@ -278,8 +279,19 @@ impl Lifecycle {
             return self.ask(Pending::Stop(End::Failed), Action::Stop(End::Failed));
         }
         if !contact.is_confirmed() {
-            let reason = "too few of them have responded; start them, or check their peer URLs".to_owned();
-            self.wait(Level::Info, "waiting for the other initial members", reason);
+            let reason = if reports.iter().any(|(_, reported)| reported.cluster_id != contact.cluster()) {
+                "one of them belongs to another cluster; give all the same --initial-cluster and \
+                 --initial-cluster-token, and empty data directories if none has served clients"
+            } else {
+                "too few of them have responded; start them, or check their peer URLs"
+            };
+            self.wait(Level::Info, "waiting for the other initial members", reason.to_owned());
+        }
+        self.seek_confirmation(contact)
+    }
+
+    fn seek_confirmation(&mut self, contact: FirstContact) -> Action {
+        if !contact.is_confirmed() {
             return self.ask(Pending::Contact(contact.clone()), Action::Contact(contact));
         }
         self.stop_waiting();

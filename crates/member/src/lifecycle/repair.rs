@@ -16,6 +16,7 @@ use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Observation, Par
 use crate::bootstrap::repair::Identity;
 use crate::cluster::Member;
 use crate::repair::{Evidence, Obstacle, PeerState, Quarantine, Situation, plan};
+use crate::snapshot::Incoming;
 
 /// Parts grow from this size while they take less than [`PART_TIME`], so that no timeout depends on the link's speed.
 const MIN_PART_BYTES: u64 = 32 << 10;
@@ -75,6 +76,8 @@ pub(super) struct Repair {
 #[derive(Debug)]
 struct Download {
     token: u64,
+    /// The last entry that the copy has applied.
+    index: u64,
     size: u64,
     offset: u64,
     part_bytes: u64,
@@ -208,6 +211,7 @@ impl Lifecycle {
             (Stage::Request, Event::Offered(Ok(offer))) => {
                 repair.download = Some(Download {
                     token: offer.token,
+                    index: Incoming::of(&offer.message).index().0,
                     size: offer.size,
                     offset: 0,
                     part_bytes: MIN_PART_BYTES,
@@ -242,6 +246,10 @@ impl Lifecycle {
                 // The scrubber may have found more during the download. With a damaged WAL, the member could not restart.
                 if seen.quarantine.is_some_and(|(found, _)| found.evidence == Evidence::Wal) {
                     return self.proceed(repair, Stage::Drop, Action::Store(Task::DropCopy));
+                }
+                if repair.download.as_ref().is_some_and(|copy| copy.index < seen.snapshot_index) {
+                    let error = "writes have overtaken the copy; use a faster link, write less, or replace this member";
+                    return self.fail_repair(repair, error.to_owned());
                 }
                 let evidence = repair.found.evidence.name().to_owned();
                 self.note(Level::Warning, "restarting this member to repair it", [("evidence", evidence)]);
@@ -417,9 +425,9 @@ impl Lifecycle {
             "failed to repair this member's database",
             [("from", from.clone()), ("error", error.clone())],
         );
-        // Only the comparison's error is certain to name no key.
+        // Only these errors are certain to name no key.
         let reason = match repair.stage {
-            Stage::Compare => error,
+            Stage::Compare | Stage::CheckWal => error,
             _ => format!("the copy from {from} has failed; this member's log has the error"),
         };
         self.wait(Level::Warning, WAITING, reason);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::methods::{METHODS, Method};
+use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 
 use super::policy::{Refusal, Treatment, treatment};
@@ -158,17 +159,67 @@ fn a_new_member_stays_out_of_raft_until_a_peer_knows_that_its_id_has_not_run() {
         let action = lifecycle.step(LATER, Event::Reported(vec![(MemberId(2), cluster)]));
         assert_eq!(action, if has_run { Action::Stop(End::Failed) } else { Action::Confirm });
         assert_eq!(lifecycle.take_refusal().is_some(), has_run);
+        if has_run {
+            assert_eq!(lifecycle.step(LATER, Event::Done(Ok(()))), Action::Store(Task::DiscardUnconfirmed));
+            assert_eq!(lifecycle.interrupt(End::Requested), Action::Exit(End::Requested));
+        }
+    }
+}
+
+fn donor(id: u64) -> Status {
+    Status {
+        member: Some(MemberId(id)),
+        offers_copy: true,
+        is_verified: true,
+        ..running(&["a", "b", "c"], None)
+    }
+}
+
+#[test]
+fn a_voter_stops_only_for_a_copy_that_its_wal_can_continue() {
+    let seen = |snapshot_index| {
+        Event::Observed(Observation {
+            cluster: ClusterId(9),
+            member: MemberId(1),
+            members: donor(2).cluster.unwrap().members,
+            leader: MemberId(2),
+            is_current: true,
+            is_fit: false,
+            snapshot_index,
+            quarantine: Some((Quarantine::new(Evidence::Database, "a page is corrupt"), ROOMY)),
+        })
+    };
+    let mut message = raftpb::Message::default();
+    message.snapshot.get_or_insert_default().metadata.get_or_insert_default().index = Some(50);
+    let donors = [("b", donor(2)), ("c", donor(3))];
+    for (snapshot_index, expected) in [(50, Action::Stop(End::Restart)), (51, Action::Store(Task::DropCopy))] {
+        let mut lifecycle = starting();
+        lifecycle.step(LATER, Event::Started(None));
+        if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, seen(0)) {
+            lifecycle.step(LATER, Event::Done(Ok(())));
+        }
+        decide(&mut lifecycle, &donors, ROOMY);
+        let offer = Offer {
+            token: 1,
+            size: 0,
+            message: message.clone(),
+        };
+        let fetched = Event::Fetched(Ok(bytes::Bytes::new()));
+        for event in [
+            Event::Offered(Ok(Box::new(offer))),
+            Event::Room(Ok(1)),
+            fetched,
+            Event::Done(Ok(())),
+        ] {
+            lifecycle.step(LATER, event);
+        }
+        decide(&mut lifecycle, &donors, ROOMY);
+        assert_eq!(lifecycle.step(LATER, seen(snapshot_index)), expected);
     }
 }
 
 #[test]
 fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
-    let donor = |id| Status {
-        member: Some(MemberId(id)),
-        offers_copy: true,
-        is_verified: true,
-        ..running(&["a", "b", "c"], None)
-    };
     let mut lifecycle = starting();
     let damage = Damage {
         found: Quarantine::new(Evidence::Database, "a page is corrupt"),

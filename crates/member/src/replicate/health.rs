@@ -70,7 +70,12 @@ impl Replicator {
 
     /// The best voter to take over from this leader, which is leaving.
     pub fn successor(&self) -> Option<MemberId> {
-        Some(self.health.fitness.successor(&self.observe(), Reason::Leaving)?.id)
+        let mut seen = self.observe();
+        if self.removed {
+            // Reports no longer age here. A voter that lacks the removal may have failed just before it.
+            seen.members.retain(|member| member.matched >= self.own_removal);
+        }
+        Some(self.health.fitness.successor(&seen, Reason::Leaving)?.id)
     }
 
     pub(super) fn observe(&self) -> Observation {

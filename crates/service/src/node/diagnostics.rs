@@ -210,6 +210,7 @@ impl Node {
             flags: self.diagnostics.flags.clone(),
             certificates,
             is_starting: !*self.is_serving().borrow(),
+            waiting_reason: self.reason(),
             slow_watches: self.lagging_streams().into_iter().filter_map(slow_watch).collect(),
             backup: self.backup().map(|backup| backup.report()),
             ..self.recorder().report(now, self.gauges())

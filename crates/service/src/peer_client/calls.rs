@@ -169,6 +169,16 @@ impl Peers {
     /// # Errors
     /// The request fails, or its response is not a member list.
     pub async fn members(&self, url: &str, timeout: Duration) -> Result<RemoteCluster, CallError> {
+        self.members_of(url, None, timeout).await
+    }
+
+    /// As [`Peers::members`], and fails if the responder says that it is another member of the expected cluster.
+    pub(crate) async fn members_of(
+        &self,
+        url: &str,
+        expected: Option<(ClusterId, MemberId)>,
+        timeout: Duration,
+    ) -> Result<RemoteCluster, CallError> {
         let response = self.request(url, &Call::get("/members"), timeout).await?;
         expect_ok(url, &response)?;
         let id = response
@@ -177,6 +187,12 @@ impl Peers {
             .and_then(|id| id.to_str().ok())
             .and_then(|id| u64::from_str_radix(id, 16).ok())
             .ok_or_else(|| CallError::Answer(format!("{url}: no cluster id in the header of /members")))?;
+        if let (Some((cluster, member)), Some(responder)) = (expected, response.headers.get(super::healing::RESPONDER))
+            && cluster == ClusterId(id)
+            && *responder != member.to_string()
+        {
+            return Err(CallError::Answer(format!("{url}: another member than {member} responds")));
+        }
         Ok(RemoteCluster {
             id: ClusterId(id),
             is_restored: response.headers.contains_key(super::healing::RESTORED),

@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 use super::healing::Healing;
 use crate::peer_client::failed_start::{self, FailedStart};
-use crate::peer_client::healing::RESTORED;
+use crate::peer_client::healing::{RESPONDER, RESTORED};
 use crate::peer_client::secret::SECRET_HASH;
 use crate::peer_client::status::STATUS_PATH;
 use crate::peer_client::{CLUSTER_ID, renewals};
@@ -151,6 +151,9 @@ impl PeerEndpoints {
         let mut response = response::ok("application/json", Body::full(members_json(&self.member.members())));
         if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
             response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
+        }
+        if let Some(Ok(id)) = self.healing.as_ref().map(|healing| healing.member_id().to_string().parse()) {
+            response.headers_mut().insert(RESPONDER, id);
         }
         if let Some(hash) = self.healing.as_ref().and_then(Healing::own_secret_hash) {
             response.headers_mut().insert(SECRET_HASH, hash);

@@ -125,7 +125,11 @@ impl Gate {
         let urls = others
             .iter()
             .flat_map(|member| member.peer_urls.clone().into_iter().map(move |url| (member.id(), url)));
-        let ask = async |(id, url): (_, String)| (id, node.peers().members(&url, CALL_TIMEOUT).await);
+        // A stale name can lead to another member, even to this one, which must not confirm itself.
+        let ask = async |(id, url): (_, String)| {
+            let expected = Some((node.cluster_id(), id));
+            (id, node.peers().members_of(&url, expected, CALL_TIMEOUT).await)
+        };
         let mut responses: FuturesUnordered<_> = urls.map(ask).collect();
         let mut settles = |id, cluster: &ExistingCluster| contact.hear(id, cluster).is_err() || contact.is_confirmed();
         let mut reports = Vec::new();

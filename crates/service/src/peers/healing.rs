@@ -156,6 +156,10 @@ impl Healing {
         status::encode(status, json)
     }
 
+    pub fn member_id(&self) -> MemberId {
+        self.node.member_id()
+    }
+
     /// What `/members` shows while this member may ask for its promotion, or for a copy.
     pub fn own_secret_hash(&self) -> Option<HeaderValue> {
         let may_ask = self.node.cluster().is_local_learner() || self.node.condition().is_quarantined();

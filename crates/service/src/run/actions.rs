@@ -107,6 +107,7 @@ impl Process {
             leader: MemberId(progress.leader()),
             is_current: progress.current_at().is_some_and(|at| node.now() < at + 2 * node.limits().election),
             is_fit: progress.verdict() == Verdict::Fit,
+            snapshot_index: progress.recorded_snapshot(),
             quarantine,
         }
     }

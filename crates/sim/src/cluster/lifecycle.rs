@@ -302,6 +302,7 @@ impl Cluster {
             leader: MemberId(running.leader().1),
             is_current: running.parts.progress.current_at().is_some_and(is_recent) || self.is_current(host),
             is_fit: running.parts.progress.verdict() == Verdict::Fit,
+            snapshot_index: running.parts.progress.recorded_snapshot(),
             quarantine,
         }
     }

@@ -353,6 +353,14 @@ fn a_removed_leader_transfers_to_the_voter_with_the_highest_priority() {
 }
 
 #[test]
+fn a_removed_leader_skips_a_voter_that_has_just_failed() {
+    let mut cluster = TestCluster::with_fitness(&[with_priority(100), with_priority(80), DEFAULT, DEFAULT]);
+    cluster.partitioned[1] = true;
+    cluster.step(0, removal(0));
+    assert!(matches!(cluster.members[0].successor(), Some(MemberId(3 | 4))));
+}
+
+#[test]
 fn a_deposed_leader_names_no_successor() {
     let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
     assert!(cluster.members[0].successor().is_some());
