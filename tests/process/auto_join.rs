@@ -181,7 +181,7 @@ async fn two_empty_members_of_three_wait_and_stay_live() {
     }
     (0..2).for_each(|index| cluster.restart(index));
     for index in 0..2 {
-        wait_for_line(&cluster, index, "is waiting too").await;
+        wait_for_line(&cluster, index, "the voters [m0, m1] have no data").await;
         assert!(
             !cluster.log(index).contains("waiting to join a cluster: "),
             "{}",

@@ -68,6 +68,9 @@ impl<'d, 'e> Headline<'d, 'e> {
 
     pub fn text(&self) -> String {
         if self.cluster.members.is_empty() {
+            if self.findings.iter().any(|finding| finding.id == "member-waiting") {
+                return "No member runs at these endpoints yet.".to_owned();
+            }
             return "No endpoint responded, so the state of the cluster is unknown.".to_owned();
         }
         let total = count(self.cluster.voters().count() as u64, "voter");

@@ -117,7 +117,8 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
         "no running cluster responds, and --initial-cluster-state is existing".to_owned()
     } else if !silent.is_empty() {
         format!(
-            "no running cluster responds, and these members may have data: {}",
+            "no running cluster responds, and these members may have data: {}; start them, or check the peer URLs and \
+             peer certificates",
             silent.join(", ")
         )
     } else if !clusters.clone().all(is_ours) {
@@ -188,7 +189,8 @@ impl Admissions {
         self.replaced.retain(|(_, at)| now < *at + HOUR);
         if self.replaced.iter().filter(|(name, _)| *name == applicant.name).count() >= MAX_REPLACEMENTS {
             return Err(format!(
-                "this member was replaced {MAX_REPLACEMENTS} times in the last hour; check that its volume is mounted"
+                "this member was replaced {MAX_REPLACEMENTS} times in the last hour; check that its volume is mounted, \
+                 and then wait, or make another member the leader (etcdctl move-leader)"
             ));
         }
         Ok(Admit::Remove(former.id()))

@@ -137,6 +137,9 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
         let is_blocked = member.state == State::Down && obstacle(cluster, member).is_some();
         let is_dispensable = cluster.serves_reads() && !is_trying && !is_blocked;
         let replace = |when: &str| match is_dispensable {
+            true if member.is_learner => {
+                format!(" {when}, run `etcdctl member remove {id}`, and add it again with an empty data directory.")
+            }
             true => format!(
                 " {when}, keep a copy of its directory, and run `etcdctl member replace {id} --peer-urls={}`.",
                 urls_for_shell(&urls)

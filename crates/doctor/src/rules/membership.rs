@@ -53,7 +53,7 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     let (unknown, absent): (Vec<_>, Vec<_>) = cluster
         .voters()
         .filter(|member| !member.is_up())
-        .partition(|member| member.state == State::Unknown);
+        .partition(|member| member.state == State::Unknown && !member.is_waiting);
     let (up, needed) = (cluster.voters().count() - absent.len() - unknown.len(), cluster.quorum());
     let fails = !cluster.has_leader() || cluster.responding().any(|member| member.read_error().is_some());
     if !unknown.is_empty() && up + unknown.len() >= needed && (up < needed || !fails) {
@@ -90,7 +90,8 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
                     .unwrap_or_default()
             ),
             if !cluster.has_formed() {
-                "The cluster has never formed. Start the other members with the same --initial-cluster."
+                "The cluster has never formed, or the members that respond have lost their data. Start the other members \
+                 with the same --initial-cluster."
             } else if is_never_started {
                 "Start the member that was added. If that is impossible, stop a survivor and run \
                  `etcdutl recover --data-dir=DIR --dry-run` there: removing a member needs a quorum."

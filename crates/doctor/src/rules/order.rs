@@ -38,6 +38,9 @@ fn lift(cluster: &Cluster<'_>, findings: &mut [Finding], causes: &[&str], effect
 }
 
 pub(super) fn causes_first(cluster: &Cluster<'_>, findings: &mut [Finding]) {
+    if cluster.members.is_empty() {
+        findings.sort_by_key(|finding| finding.id != "member-waiting");
+    }
     if has(findings, "quorum-lost") {
         if !cluster.voters().any(|voter| matches!(voter.state, State::Down | State::Stray)) {
             lift(cluster, findings, &OBSTACLES, &["quorum-lost"]);

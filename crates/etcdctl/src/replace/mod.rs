@@ -84,7 +84,7 @@ impl<'m> Pair<'m> {
             (None, _) => others().find(|member| has_id(member, target)),
         };
         // A learner with that name is the new member, whose predecessor is already removed.
-        let itself = new.filter(|new| !new.is_learner && (new.name == target || has_id(new, target)));
+        let itself = new.filter(|new| has_id(new, target) || !new.is_learner && new.name == target);
         Ok(Pair { old: old.or(itself), new })
     }
 }
@@ -133,6 +133,16 @@ impl Replacement {
             let voter = display_name(voter);
             return Err(refuse(format!(
                 "{voter} has these peer URLs and is down: start it, or name it to replace it"
+            )));
+        }
+        // A learner that has caught up and then lost its data could be promoted, and would cost the cluster its margin.
+        if let Some(learner) = new.filter(|new| new.is_learner && !new.name.is_empty())
+            && !self.is_running(learner).await?
+        {
+            return Err(refuse(format!(
+                "{} is a learner with these peer URLs, and is down: start it, or remove it (etcdctl member remove) if \
+                 its data is lost",
+                display_name(learner)
             )));
         }
         if self.is_dry_run {
@@ -400,5 +410,6 @@ mod tests {
         assert!(may_be_removed(&members));
         members.push(member(4, "c", "u3", true));
         assert_eq!(pair_ids(&members, "c", "u3"), (0, 4));
+        assert_eq!(pair_ids(&members, "4", "u3"), (4, 4), "a learner is not its own replacement");
     }
 }

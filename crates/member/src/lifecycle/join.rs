@@ -45,6 +45,8 @@ pub(super) struct Join {
     unusable: Option<Quarantine>,
     has_recorded_repeat: bool,
     accepted: Option<ClusterId>,
+    /// Why no leader can admit this process, if the last survey shows that.
+    lost_quorum: Option<String>,
     /// Unlisted members of that cluster. They stop calling once they have removed this member's former ID.
     unlisted: BTreeSet<String>,
     /// The URLs of the last survey, and when it began.
@@ -145,6 +147,21 @@ impl Join {
     }
 }
 
+/// The reason to wait if so many voters are without data that the others have no quorum.
+fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> Option<String> {
+    let is_empty = |name: &&str| *name == own_name || answers.by_name.contains(&((*name).to_owned(), Answer::Empty));
+    let voters = cluster.members.iter().filter(|member| !member.is_learner);
+    let mut empty: Vec<&str> = voters.clone().map(|member| member.name.as_str()).filter(is_empty).collect();
+    empty.sort_unstable();
+    (2 * empty.len() >= voters.count()).then(|| {
+        format!(
+            "the voters [{}] have no data, so no quorum can form; mount their volumes and restart them, or run etcdutl \
+             recover on a survivor if their data is lost",
+            empty.join(", ")
+        )
+    })
+}
+
 impl Lifecycle {
     pub(super) fn begin_join(&mut self, unusable: Option<Quarantine>) -> Action {
         assert!(self.config.auto_join, "only --auto-join lets a member join on its own");
@@ -155,6 +172,7 @@ impl Lifecycle {
             unusable,
             has_recorded_repeat: false,
             accepted: None,
+            lost_quorum: None,
             unlisted: BTreeSet::new(),
             surveyed: BTreeSet::new(),
             surveyed_at: self.now,
@@ -202,6 +220,10 @@ impl Lifecycle {
                 self.start(Entry::Join(cluster))
             }
             (_, Event::Admitted(Err(reason)) | Event::Done(Err(reason))) => {
+                let reason = match join.lost_quorum.take() {
+                    Some(cause) => format!("{cause}. Also, {reason}"),
+                    None => reason,
+                };
                 self.wait_to_join(join, reason, REFUSAL_INTERVAL)
             }
             (stage, event) => panic!("{event:?} is no result of {stage:?}"),
@@ -266,6 +288,9 @@ impl Lifecycle {
             Step::Start(cluster) => self.admitted(join, cluster),
             Step::Ask(cluster) => {
                 let is_current = answers.by_name.iter().any(|(_, answer)| matches!(answer, Answer::Current(_)));
+                if !is_current {
+                    join.lost_quorum = lost_quorum(&self.config.name, &cluster, &answers);
+                }
                 self.apply(join, cluster, is_current, survey.local)
             }
         }
