@@ -43,7 +43,11 @@ fn why_unreachable(cluster: &Cluster<'_>) -> (&'static str, &'static str) {
 pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
     if cluster.members.is_empty() {
         let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
-        let (meaning, advice) = why_unreachable(cluster);
+        let (meaning, advice) = if cluster.evidence.probes.iter().any(|probe| probe.waiting_reason().is_some()) {
+            ("A process that waits serves no client.", "Read the finding member-waiting.")
+        } else {
+            why_unreachable(cluster)
+        };
         let evidence = format!("{}. {meaning}", failures.join("; "));
         return vec![finding("unreachable", Severity::Critical, None, evidence.trim_end(), advice)];
     }
