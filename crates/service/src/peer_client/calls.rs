@@ -179,7 +179,11 @@ impl Peers {
         expected: Option<(ClusterId, MemberId)>,
         timeout: Duration,
     ) -> Result<RemoteCluster, CallError> {
-        let response = self.request(url, &Call::get("/members"), timeout).await?;
+        let mut call = Call::get("/members");
+        if expected.is_some() {
+            call.headers.insert(super::healing::RESPONDER, HeaderValue::from_static("?"));
+        }
+        let response = self.request(url, &call, timeout).await?;
         expect_ok(url, &response)?;
         let id = response
             .headers

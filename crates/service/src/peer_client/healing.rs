@@ -21,7 +21,7 @@ pub const PROMOTE_PATH: &str = "/members/join/promote";
 pub const APPLICANT: HeaderName = HeaderName::from_static("quorate-applicant");
 /// In those responses of an earlier release, if the process has no data.
 pub const EMPTY: HeaderName = HeaderName::from_static("quorate-empty");
-/// In the response to `/members`: the ID of the member that responds.
+/// In the response to `/members`: the ID of the member that responds. Only if the request has this header too.
 pub const RESPONDER: HeaderName = HeaderName::from_static("quorate-member");
 /// In the response to `/members`; see [`ExistingCluster::is_restored`].
 pub const RESTORED: HeaderName = HeaderName::from_static("quorate-restored");

@@ -108,7 +108,7 @@ impl PeerEndpoints {
             };
         }
         match path.as_str() {
-            "/members" => self.members(&method),
+            "/members" => self.members(&method, request.headers().contains_key(RESPONDER)),
             "/version" => match require_method(&method, Method::GET, "GET") {
                 Err(rejection) => *rejection,
                 Ok(()) => {
@@ -144,7 +144,7 @@ impl PeerEndpoints {
         response
     }
 
-    fn members(&self, method: &Method) -> Response<Body> {
+    fn members(&self, method: &Method, names_responder: bool) -> Response<Body> {
         if let Err(rejection) = require_method(method, Method::GET, "GET") {
             return *rejection;
         }
@@ -152,7 +152,7 @@ impl PeerEndpoints {
         if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
             response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
         }
-        if let Some(Ok(id)) = self.healing.as_ref().map(|healing| healing.member_id().to_string().parse()) {
+        if names_responder && let Some(Ok(id)) = self.healing.as_ref().map(|it| it.member_id().to_string().parse()) {
             response.headers_mut().insert(RESPONDER, id);
         }
         if let Some(hash) = self.healing.as_ref().and_then(Healing::own_secret_hash) {
