@@ -137,9 +137,11 @@ stage_faults() {
 stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
 stage_monitoring() { tests/monitoring/run "$tool/etcd-failpoints"; }
 
+stage raft-scripts default idle "Go raft's test scripts, from its module" "tools" "" "$rust go"
+stage_raft_scripts() { filtered_tests --test scripts -- --ignored needs_go_; }
+
 stage shared-tests default idle "Rust tests that read the shared directory" "tools" "shared" "$rust"
 stage_shared_tests() {
-  QUORATE_SHARED=$shared filtered_tests --test scripts -- --ignored needs_shared_
   # With the variable set, these open every recorded data directory, not only the selection in tests/data.
   QUORATE_SHARED=$shared filtered_tests --test it -- data_dirs:: sets::
 }

@@ -1,9 +1,9 @@
 //! Go raft's data-driven scripts, and our own in the same format.
 //!
 //! Go raft's 41 scripts are this crate's oracle: the same commands must print the same output. They are not in this
-//! repository, and are read from `$QUORATE_SHARED/raft-testdata` or `../shared/raft-testdata`. Those tests are ignored
-//! by default; `.ci/run shared-tests` runs them. Our own scripts are in `data`, and their expected output also comes
-//! from Go raft. After an intended change, `RAFT_SCRIPTS_REWRITE=1` updates it.
+//! repository, and are read from the Go module that `tests/reference/go.mod` pins. Those tests need Go, so they are
+//! ignored by default; `.ci/run raft-scripts` runs them. Our own scripts are in `data`, and their expected output also
+//! comes from Go raft. After an intended change, `RAFT_SCRIPTS_REWRITE=1` updates it.
 
 mod confchange;
 mod datadriven;
@@ -11,16 +11,33 @@ mod interaction;
 mod quorum;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use datadriven::{Case, run};
 
-/// Go raft's scripts of one kind, sorted by name. Asserts that there are `count` of them.
-fn go_scripts(kind: &str, count: usize) -> Vec<PathBuf> {
-    let shared = match std::env::var_os("QUORATE_SHARED") {
-        Some(shared) => PathBuf::from(shared),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
+/// The source of Go raft in Go's module cache. Downloads it if necessary.
+fn go_raft_dir() -> PathBuf {
+    let go = |arguments: &[&str]| {
+        let output = Command::new("go")
+            .args(arguments)
+            .arg("go.etcd.io/raft/v3")
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/reference"))
+            .output()
+            .expect("go is on PATH");
+        assert!(
+            output.status.success(),
+            "go {arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).expect("the output is UTF-8")
     };
-    let dir = shared.join("raft-testdata").join(kind);
+    go(&["mod", "download"]);
+    PathBuf::from(go(&["list", "-m", "-f", "{{.Dir}}"]).trim_end())
+}
+
+/// The scripts in a directory of Go raft, sorted by name. Asserts that there are `count` of them.
+fn go_scripts(directory: &str, count: usize) -> Vec<PathBuf> {
+    let dir = go_raft_dir().join(directory);
     let files = scripts_in(&dir);
     assert_eq!(files.len(), count, "scripts in {}", dir.display());
     files
@@ -44,6 +61,7 @@ fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut new_handler: impl F
         .iter()
         .filter(|file| only.as_deref().is_none_or(|only| file.to_string_lossy().contains(only)))
     {
+        println!("running {}", file.display());
         mismatches.extend(run(file, new_handler()));
     }
     assert!(
@@ -55,16 +73,16 @@ fn run_all<H: FnMut(&Case) -> String>(files: &[PathBuf], mut new_handler: impl F
 }
 
 #[test]
-#[ignore = "needs the shared directory"]
-fn needs_shared_go_quorum_scripts() {
-    let files = go_scripts("quorum", 4);
+#[ignore = "needs Go"]
+fn needs_go_quorum_scripts() {
+    let files = go_scripts("quorum/testdata", 4);
     run_all(&files, || quorum::handle);
 }
 
 #[test]
-#[ignore = "needs the shared directory"]
-fn needs_shared_go_confchange_scripts() {
-    let files = go_scripts("confchange", 9);
+#[ignore = "needs Go"]
+fn needs_go_confchange_scripts() {
+    let files = go_scripts("confchange/testdata", 9);
     run_all(&files, || {
         let mut env = confchange::Environment::new();
         move |case: &Case| env.handle(case)
@@ -72,9 +90,9 @@ fn needs_shared_go_confchange_scripts() {
 }
 
 #[test]
-#[ignore = "needs the shared directory"]
-fn needs_shared_go_interaction_scripts() {
-    let files = go_scripts("interaction", 28);
+#[ignore = "needs Go"]
+fn needs_go_interaction_scripts() {
+    let files = go_scripts("testdata", 28);
     run_all(&files, interaction_handler);
 }
 
