@@ -373,6 +373,15 @@ stage_kubernetes() {
   tests/kubernetes/run "$bin" "$cache/kubernetes"
 }
 
+stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools" "" "go python3"
+stage_robustness() {
+  mkdir "$work/failpoints"
+  cp "$tool/etcd-failpoints" "$work/failpoints/etcd"
+  cp "$bin/etcdctl" "$work/failpoints/"
+  # The exploratory scenarios draw their faults at random, so each pass tests other failpoints.
+  tests/robustness/run "$work/failpoints" "$cache/robustness" 2
+}
+
 stage arm64-build release build "the release files for arm64, and one image for both architectures" "binaries" "amd64" \
   "$rust rustup aarch64-linux-gnu-gcc qemu-aarch64"
 stage_arm64_build() {
