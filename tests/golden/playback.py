@@ -26,9 +26,47 @@ def replay(bin_dir, name, *options):
     return len(steps), reports
 
 
+class Reason:
+    """Why a step may differ, and how. Exactly the named fields must differ, and each must pass its check."""
+
+    def __init__(self, text, **checks):
+        self.text, self.checks = text, checks
+
+    def explains(self, report):
+        fields = re.findall(r"^  (\w+) +want (.*)\n +got  (.*)$", report, re.MULTILINE)
+        if {field for field, _, _ in fields} != self.checks.keys():
+            return False
+        return all(self.checks[field](json.loads(want), json.loads(got)) for field, want, got in fields)
+
+
+def equals(value):
+    return lambda _, got: got == value
+
+
+def contains(text):
+    return lambda _, got: text in str(got)
+
+
+def numbers_differ(is_allowed):
+    """The texts are equal, except for the pairs of etcd's and our number that `is_allowed` accepts."""
+
+    def check(want, got):
+        if re.split(r"\d+", want) != re.split(r"\d+", got):
+            return False
+        pairs = zip(re.findall(r"\d+", want), re.findall(r"\d+", got), strict=True)
+        return all(theirs == ours or is_allowed(int(theirs), int(ours)) for theirs, ours in pairs)
+
+    return check
+
+
+def lower_by(difference):
+    return numbers_differ(lambda theirs, ours: theirs - ours == difference)
+
+
 def judge(name, steps, reports, reasons):
-    """Prints the result. Returns whether every difference has a reason."""
+    """Prints the result. Returns whether every difference is as its reason describes it."""
     print(f"{name}: {steps - len(reports)} of {steps} steps equal")
+    unexpected = {step for step, report in reports.items() if step not in reasons or not reasons[step].explains(report)}
     for step, report in reports.items():
-        print(f"  {step}: {reasons[step]}" if step in reasons else f"  UNEXPECTED {report}")
-    return reports.keys() <= reasons.keys()
+        print(f"  UNEXPECTED {report}" if step in unexpected else f"  {step}: {reasons[step].text}")
+    return not unexpected
