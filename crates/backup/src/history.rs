@@ -49,7 +49,7 @@ impl History {
             snapshots: Vec::new(),
             segments: Vec::new(),
             unknown: Vec::new(),
-            bytes: items.iter().map(|item| item.size).sum(),
+            bytes: items.iter().map(|item| item.size).fold(0, u64::saturating_add),
         };
         for item in items {
             match Object::parse(item) {
@@ -187,7 +187,7 @@ impl History {
 pub(crate) fn cover<T>(items: &[T], from: u64, range: impl Fn(&T) -> (u64, u64)) -> Vec<&T> {
     let (mut path, mut end, mut rest) = (Vec::new(), from, items);
     loop {
-        let (candidates, later) = rest.split_at(rest.partition_point(|item| range(item).0 <= end + 1));
+        let (candidates, later) = rest.split_at(rest.partition_point(|item| range(item).0 <= end.saturating_add(1)));
         let Some(best) = candidates
             .iter()
             .max_by_key(|item| range(item).1)

@@ -69,7 +69,8 @@ pub fn append(marks: &mut Vec<Mark>, mut next: Vec<Mark>) {
         }
         // `first` also covers the entry at `last`, so both clocks have dated that entry.
         (Some(_), Some(first)) => {
-            let earliest = first.window.map_or(0, |window| first.time.saturating_sub(window + RESOLUTION));
+            let window = first.window.unwrap_or(u64::MAX);
+            let earliest = first.time.saturating_sub(window).saturating_sub(RESOLUTION);
             if !first.steps.is_empty() || last.time < earliest {
                 first.steps = vec![(last.time, first.time)];
             }
@@ -190,5 +191,12 @@ mod tests {
             mark(60, Some(200), 3, &[(55, 20)]),
         ];
         assert_eq!(found(&marks, 30), [(1, true), (2, true)]);
+    }
+
+    #[test]
+    fn the_longest_window_does_not_overflow() {
+        let mut marks = vec![mark(10, Some(200), 5, &[])];
+        append(&mut marks, vec![mark(90, None, 4, &[]), mark(100, Some(u64::MAX), 6, &[])]);
+        assert_eq!(found(&marks, 50), [(5, false)]);
     }
 }

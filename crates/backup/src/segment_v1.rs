@@ -196,9 +196,15 @@ impl SegmentV1 {
 }
 
 pub(crate) fn entries(first: u64, last: u64, mut body: &[u8]) -> Result<Vec<Entry>, Damage> {
+    if last == u64::MAX {
+        return damage("has an impossible last index");
+    }
     let mut entries = Vec::new();
     let mut next = first;
     while let Some((len, rest)) = body.split_first_chunk::<4>() {
+        if next > last {
+            return damage(format!("continues after entry {last}"));
+        }
         let len = u32::from_le_bytes(*len) as usize;
         let Some((entry, rest)) = rest.split_at_checked(len) else {
             return damage(format!("ends within entry {next}"));
@@ -258,5 +264,15 @@ mod tests {
         }
         let other = LogName { digest: 1, ..name };
         assert!(SegmentV1::read(&other, &intact).is_err(), "another segment's content");
+    }
+
+    #[test]
+    fn a_segment_that_ends_at_the_highest_index_is_corrupt() {
+        let mut draft = Draft::new(u64::MAX);
+        draft.push(&Entry {
+            index: Some(u64::MAX),
+            ..Entry::default()
+        });
+        assert!(SegmentV1::read(&draft.name(), &draft.to_bytes(5, Vec::new())).is_err());
     }
 }

@@ -95,7 +95,8 @@ impl Tracked {
 
     /// Milliseconds for which members have observed this history. It runs no faster than real time.
     pub fn clock(&self, now: Duration) -> u64 {
-        self.clock.0 + millis(now.saturating_sub(self.clock.1))
+        // A name at the target can have any clock, and must not crash the member.
+        self.clock.0.saturating_add(millis(now.saturating_sub(self.clock.1)))
     }
 
     pub fn first_seen(&self, file: &str) -> Option<Duration> {
@@ -338,4 +339,21 @@ fn for_each_entry(log: &mut dyn Log, mut from: u64, last: u64, mut take: impl Fn
         from += entries.len() as u64;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_highest_clock_in_a_name_does_not_overflow() {
+        let name = HistoryName::parse("5f1c9e0a7b3d2c48-20261218T080000Z").unwrap();
+        let item = Item {
+            name: format!("parent-continues-{name}-{0:016x}-{0:016x}-c{1}", 0, u64::MAX),
+            size: 1,
+        };
+        let mut tracked = Tracked::new(name, Duration::ZERO);
+        tracked.absorb("", &[item], Duration::ZERO, Duration::ZERO, None);
+        assert_eq!(tracked.clock(Duration::from_secs(1)), u64::MAX);
+    }
 }

@@ -57,7 +57,9 @@ pub fn find(target: &Target, history: &History, time: u64) -> Result<Vec<Match>,
                 before: last.clone(),
                 after: None,
                 // A member that was catching up may have lacked writes at its last mark.
-                is_certain: last.window.is_some_and(|window| window + (time - last.time) <= RESOLUTION),
+                is_certain: last
+                    .window
+                    .is_some_and(|window| window.saturating_add(time - last.time) <= RESOLUTION),
             });
             matches.extend(found.into_iter().chain(end));
         }
