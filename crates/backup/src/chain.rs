@@ -54,7 +54,7 @@ impl Chain {
             strange: Vec::new(),
         };
         for item in items {
-            chain.bytes += item.size;
+            chain.bytes = chain.bytes.saturating_add(item.size);
             if let Some(snapshot) = SnapshotName::parse(&item.name) {
                 chain.snapshots.push(snapshot);
             } else if let Some(log) = LogName::parse(&item.name) {
@@ -141,5 +141,25 @@ mod tests {
         assert_eq!(chain.holes(), [Hole { first: 21, last: 24 }]);
         assert_eq!((chain.reach(12), chain.reach(40)), (20, 50));
         assert_eq!(chain.reach(5), 5, "the first segment starts later");
+    }
+
+    #[test]
+    fn the_highest_index_does_not_overflow() {
+        let chain = chain(&[12, u64::MAX], &[(10, u64::MAX), (25, 30)]);
+        assert_eq!(chain.strange.len(), 2, "no entry could follow those objects");
+        assert_eq!(chain.holes(), [Hole { first: 13, last: 24 }]);
+        assert_eq!(chain.reach(u64::MAX), u64::MAX);
+    }
+
+    #[test]
+    fn the_sizes_in_a_listing_do_not_overflow() {
+        let name = chain(&[], &[]).name;
+        let items = ["a", "b"].map(|name| Item {
+            name: name.to_owned(),
+            size: u64::MAX,
+        });
+        assert_eq!(Chain::of(name, &items).bytes, u64::MAX);
+        let name = crate::HistoryName::parse(&name.to_string()).unwrap();
+        assert_eq!(crate::History::of(name, &items).bytes, u64::MAX);
     }
 }

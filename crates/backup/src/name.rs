@@ -1,4 +1,6 @@
 //! Timestamps, and format 1's names of chain directories, snapshots and segments.
+//!
+//! The parsers accept only the spelling that members write, because callers turn a parsed name back into a path.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,8 +19,13 @@ pub struct Moment {
 
 impl Moment {
     pub fn from_millis(millis: u64) -> Moment {
+        Moment::nameable(i64::try_from(millis / 1000).unwrap_or(i64::MAX))
+    }
+
+    /// No name can hold a time after the year 9999, and a member must recognize its own history in a listing.
+    fn nameable(seconds: i64) -> Moment {
         Moment {
-            seconds: i64::try_from(millis / 1000).unwrap_or(i64::MAX),
+            seconds: seconds.min(Timestamp::MAX.as_second()),
         }
     }
 
@@ -34,10 +41,10 @@ impl Moment {
         Moment::from_millis(millis.saturating_add(999))
     }
 
-    /// One second later.
+    /// One second later, unless this is the last time that a name can hold.
     #[must_use]
     pub fn next(self) -> Moment {
-        Moment { seconds: self.seconds + 1 }
+        Moment::nameable(self.seconds.saturating_add(1))
     }
 
     pub fn millis(self) -> u64 {
@@ -47,7 +54,8 @@ impl Moment {
     fn parse(text: &str) -> Option<Moment> {
         let time = DateTime::strptime(TIME, text).ok()?;
         let seconds = TimeZone::UTC.to_timestamp(time).ok()?.as_second();
-        Some(Moment { seconds })
+        // The library also takes short fields and leap seconds, and the sign of a negative year is a name's separator.
+        Some(Moment { seconds }).filter(|moment| seconds >= 0 && moment.to_string() == text)
     }
 
     /// Formats the time as `2026-12-18T08:00:00Z`.
@@ -109,9 +117,9 @@ impl SnapshotName {
     pub fn parse(name: &str) -> Option<SnapshotName> {
         let mut parts = name.strip_prefix("snapshot-")?.strip_suffix(".db")?.split('-');
         let found = SnapshotName {
-            index: hex(parts.next()?)?,
+            index: index(parts.next()?)?,
             taken: Moment::parse(parts.next()?)?,
-            revision: i64::from_str(parts.next()?.strip_prefix('r')?).ok()?,
+            revision: number(parts.next()?, "r")?,
         };
         parts.next().is_none().then_some(found)
     }
@@ -133,11 +141,11 @@ pub struct LogName {
 
 impl LogName {
     pub fn parse(name: &str) -> Option<LogName> {
-        let mut parts = name.strip_prefix("log-")?.split('-').map(hex);
+        let mut parts = name.strip_prefix("log-")?.split('-');
         let found = LogName {
-            first: parts.next()??,
-            last: parts.next()??,
-            digest: parts.next()??,
+            first: index(parts.next()?)?,
+            last: index(parts.next()?)?,
+            digest: hex(parts.next()?)?,
         };
         (parts.next().is_none() && found.first <= found.last).then_some(found)
     }
@@ -153,6 +161,18 @@ impl fmt::Display for LogName {
 pub(crate) fn hex(text: &str) -> Option<u64> {
     let digits = text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
+}
+
+/// A decimal number after `prefix`, without a sign or leading zeros.
+pub(crate) fn number<N: FromStr>(text: &str, prefix: &str) -> Option<N> {
+    let digits = text.strip_prefix(prefix)?;
+    let is_canonical = digits == "0" || digits.starts_with(|first| matches!(first, '1'..='9'));
+    if is_canonical { digits.parse().ok() } else { None }
+}
+
+/// A Raft index in hex. Readers add 1 to find the next entry, so the highest number is none.
+pub(crate) fn index(text: &str) -> Option<u64> {
+    hex(text).filter(|index| *index < u64::MAX)
 }
 
 #[cfg(test)]
@@ -196,6 +216,15 @@ mod tests {
                     && SnapshotName::parse(invalid).is_none()
                     && ChainName::parse(invalid).is_none()
             );
+        }
+    }
+
+    /// A new history begins a second after the newest one, whatever that one's name says.
+    #[test]
+    fn every_moment_that_a_member_derives_has_a_name() {
+        let last = Moment::parse("99991230T220000Z").unwrap();
+        for moment in [last.next(), Moment::from_millis(u64::MAX)] {
+            assert_eq!(Moment::parse(&moment.to_string()), Some(moment));
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::name::hex;
+use crate::name::{hex, index, number};
 use crate::target::{ENCRYPTED, Item};
 use crate::{ChainName, LogName, Moment, SnapshotName};
 
@@ -186,12 +186,14 @@ impl Object {
     pub fn parse(item: &Item) -> Option<Object> {
         let name = item.name.strip_suffix(ENCRYPTED).unwrap_or(&item.name);
         let parts: Vec<&str> = name.split('-').collect();
+        // Only segments and snapshots are ever encrypted.
+        let is_plain = name == item.name;
         match parts[0] {
             "log" => parse_segment(name, &parts, &item.name).map(Object::Segment),
             "snapshot" => parse_snapshot(name, &parts, &item.name).map(Object::Snapshot),
-            "parent" => parse_link(&parts).map(Object::Link),
+            "parent" if is_plain => parse_link(&parts).map(Object::Link),
             "meta" => match (number(parts.get(1)?, "v")?, &parts[2..]) {
-                (FORMAT, [cluster, recipients]) => Some(Object::Meta(Meta {
+                (FORMAT, [cluster, recipients]) if is_plain => Some(Object::Meta(Meta {
                     cluster: hex(cluster)?,
                     recipients: hex(recipients)?,
                 })),
@@ -200,10 +202,6 @@ impl Object {
             _ => None,
         }
     }
-}
-
-fn number<N: std::str::FromStr>(text: &str, prefix: &str) -> Option<N> {
-    text.strip_prefix(prefix)?.parse().ok()
 }
 
 fn parse_segment(name: &str, parts: &[&str], file: &str) -> Option<SegmentObject> {
@@ -216,14 +214,14 @@ fn parse_segment(name: &str, parts: &[&str], file: &str) -> Option<SegmentObject
                 times: (number(from, "t")?, number(to, "")?),
                 clock: number(clock, "c")?,
             };
-            (hex(first)?, hex(last)?, SegmentFormat::Two(summary))
+            (index(first)?, index(last)?, SegmentFormat::Two(summary))
         }
         _ => {
             let LogName { first, last, digest } = LogName::parse(name)?;
             (first, last, SegmentFormat::One { digest })
         }
     };
-    (0 < first && first <= last && last < u64::MAX).then(|| SegmentObject {
+    (0 < first && first <= last).then(|| SegmentObject {
         first,
         last,
         format,
@@ -240,7 +238,7 @@ fn parse_snapshot(name: &str, parts: &[&str], file: &str) -> Option<SnapshotObje
         ),
         _ => (SnapshotName::parse(name)?, None, 0),
     };
-    (base.index < u64::MAX).then(|| SnapshotObject {
+    Some(SnapshotObject {
         index: base.index,
         taken: base.taken,
         revision: base.revision,
@@ -314,5 +312,27 @@ mod tests {
         for name in ["", "log", "meta", "meta-v2", "parent-x", "snapshot-1.db", "lost+found", zero] {
             assert_eq!(parse(name), None, "{name}");
         }
+    }
+
+    /// Directories, links and the meta object are later listed or deleted under the name that their fields give.
+    #[test]
+    fn only_the_spelling_that_members_write_is_a_name() {
+        let link = "parent-restored-0000000000000001-20261218T080000Z-0000000000000004-0000000000000006-c10";
+        let meta = "meta-v2-0000000000000001-0000000000000002";
+        let snapshot = "snapshot-00000000000000ff-20261218T080000Z-r17.db";
+        for (name, from, to) in [
+            (link, "c10", "c010"),
+            (link, "c10", "c+10"),
+            (link, "c10", "c10.age"),
+            (link, "080000Z", "08000Z"),
+            (link, "080000Z", "080060Z"),
+            (meta, "v2", "v02"),
+            (meta, "0002", "0002.age"),
+            (snapshot, "r17", "r017"),
+        ] {
+            assert!(parse(name).is_some(), "{name}");
+            assert_eq!(parse(&name.replace(from, to)), None, "{to}");
+        }
+        assert_eq!(HistoryName::parse("0000000000000001-2026121T080000Z"), None);
     }
 }
