@@ -120,8 +120,10 @@ impl Join {
                 continue;
             };
             let (status, is_listed) = (&response.status, is_listed(&response.url));
+            // Two clusters can have the same member ID. If the second one passed for a repeat, it would go unnoticed.
+            let process = status.cluster.as_ref().map(|cluster| cluster.cluster_id).zip(status.member);
             let answer = match self.accept(response, is_listed) {
-                Ok(Some(_)) if status.member.is_some_and(|id| !counted.insert(id)) => Ok(Answer::Silent),
+                Ok(Some(_)) if process.is_some_and(|process| !counted.insert(process)) => Ok(Answer::Silent),
                 Ok(Some(answer)) => {
                     answers.database_bytes =
                         answers.database_bytes.max(Some(status.database_bytes).filter(|size| *size > 0));

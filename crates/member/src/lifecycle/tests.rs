@@ -123,6 +123,20 @@ fn a_member_asks_only_the_cluster_that_it_was_meant_for() {
     }
 }
 
+/// etcd derives a member's ID from its peer URLs and the token alone, so two clusters can have the same one.
+#[test]
+fn two_clusters_are_told_apart_even_if_they_share_a_member_id() {
+    let ours = Status {
+        member: Some(MemberId(2)),
+        ..running(&["a", "b", "c"], Some("etcd-cluster"))
+    };
+    let mut other = ours.clone();
+    other.cluster.as_mut().unwrap().cluster_id = ClusterId(10);
+    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::Empty);
+    assert_eq!(decide(&mut lifecycle, &[("b", ours), ("c", other)], ROOMY), None);
+    assert!(lifecycle.reason().contains("different clusters"), "{}", lifecycle.reason());
+}
+
 #[test]
 fn a_member_asks_only_if_the_database_would_fit() {
     for local in [
