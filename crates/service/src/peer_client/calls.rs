@@ -382,7 +382,7 @@ pub(super) fn cluster_header(cluster: ClusterId) -> HeaderMap {
     headers
 }
 
-pub(crate) fn members_from_json(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
+pub fn members_from_json(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
     let stored: Vec<StoredMember> = serde_json::from_slice(json)?;
     let mut members: Vec<Member> = stored.into_iter().map(Member::from).collect();
     members.sort_by_key(|member| member.id);

@@ -70,7 +70,7 @@ pub fn encode(status: Status, members: Bytes) -> Bytes {
     message.encode_to_vec().into()
 }
 
-fn decode(body: Bytes) -> Option<Status> {
+pub fn decode(body: Bytes) -> Option<Status> {
     let message = StatusMessage::decode(body).ok()?;
     let cluster = match message.cluster {
         Some(id) => Some(ExistingCluster {

@@ -332,7 +332,7 @@ impl PeerEndpoints {
 }
 
 /// Encodes the body of `/members`.
-pub(super) fn members_json(members: &[Member]) -> Bytes {
+pub fn members_json(members: &[Member]) -> Bytes {
     let mut json = BytesMut::from(&b"["[..]);
     for (index, member) in members.iter().enumerate() {
         if index > 0 {
