@@ -1,8 +1,9 @@
 //! Damages a random file of a member, and then supervises the member until it has repaired itself.
 
-use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use anyhow::bail;
 use sim::cluster::SimRng;
@@ -11,7 +12,7 @@ use testkit::network::address;
 
 use crate::member::Member;
 
-const METRICS_PORT: u16 = 2381;
+pub const METRICS_PORT: u16 = 2381;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 const PAGE_BYTES: u64 = 4096;
 
@@ -30,31 +31,15 @@ pub fn flags(number: u8) -> Vec<String> {
 /// Flips a bit, zeroes a page, truncates or deletes a file, or puts an older database back. Returns a description.
 pub fn inflict(member: &Member, rng: &mut SimRng) -> anyhow::Result<String> {
     let (dir, database) = (member.data().join("member"), member.data().join("member/snap/db"));
-    let segments = fs::read_dir(dir.join("wal"))?.flatten().map(|entry| entry.path());
-    let segment = segments
-        .filter(|path| path.extension().is_some_and(|it| it == "wal"))
-        .max()
-        .unwrap_or_default();
+    let segment = wal_segments(member.data())?.pop().unwrap_or_default();
     let checksums = dir.join("checksums");
     let path = rng.pick(&[&database, &database, &database, &database, &database, &segment, &checksums]);
-    let used = fs::read(path)?
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(1, |last| last as u64 + 1);
-    let (file, at) = (fs::File::options().read(true).write(true).open(path)?, rng.below(used));
+    let at = rng.below(used_bytes(path)?);
     let old = member.data().with_file_name("old-db");
-    let kind = match rng.below(8) {
-        0 => file.set_len(at).map(|()| "truncated"),
-        1 => fs::remove_file(path).map(|()| "deleted"),
-        2 if *path == database && old.exists() => fs::rename(&old, path).map(|()| "replaced with an older copy"),
-        2..5 => file
-            .write_all_at(&[0; PAGE_BYTES as usize], at / PAGE_BYTES * PAGE_BYTES)
-            .map(|()| "zeroed a page"),
-        _ => {
-            let mut byte = [0];
-            file.read_exact_at(&mut byte, at)?;
-            file.write_all_at(&[byte[0] ^ 1 << rng.below(8)], at).map(|()| "flipped a bit")
-        }
+    let kind = if *path == database && old.exists() && rng.one_in(8) {
+        fs::rename(&old, path).map(|()| "replaced with an older copy")
+    } else {
+        corrupt(path, at, rng)
     };
     Ok(format!(
         "m{} {}: {} at {at}",
@@ -64,18 +49,59 @@ pub fn inflict(member: &Member, rng: &mut SimRng) -> anyhow::Result<String> {
     ))
 }
 
-/// Restarts the member whenever it exits, as a service manager would, until a scrub finds it intact and it votes.
-async fn supervise(member: &mut Member) -> anyhow::Result<()> {
-    let (started, endpoint) = (Instant::now(), format!("{}:{METRICS_PORT}", address(member.number)));
-    let mut first_count = None;
-    loop {
-        member.try_wait();
-        if !member.is_running() {
-            member.start();
-        }
-        let endpoint = endpoint.clone();
-        let get = move || testkit::requests::http(&endpoint, "GET /metrics HTTP/1.1").unwrap_or_default();
-        let metrics = tokio::task::spawn_blocking(get).await?;
+/// The WAL segments of a data directory, the oldest first.
+pub fn wal_segments(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(data.join("member/wal"))?.flatten().map(|entry| entry.path());
+    let mut segments: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|it| it == "wal")).collect();
+    segments.sort();
+    Ok(segments)
+}
+
+/// The length of a file without its trailing zeros, but at least 1.
+pub fn used_bytes(path: &Path) -> io::Result<u64> {
+    let last = fs::read(path)?.iter().rposition(|byte| *byte != 0);
+    Ok(last.map_or(1, |last| last as u64 + 1))
+}
+
+/// Deletes a file, or damages it at the offset `at`. Returns what it did.
+pub fn corrupt(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
+    let file = fs::File::options().read(true).write(true).open(path)?;
+    match rng.below(8) {
+        0 => file.set_len(at).map(|()| "truncated"),
+        1 => fs::remove_file(path).map(|()| "deleted"),
+        2..5 => file
+            .write_all_at(&[0; PAGE_BYTES as usize], at / PAGE_BYTES * PAGE_BYTES)
+            .map(|()| "zeroed a page"),
+        _ => flip_bit(path, at, rng),
+    }
+}
+
+pub fn flip_bit(path: &Path, at: u64, rng: &mut SimRng) -> io::Result<&'static str> {
+    let file = fs::File::options().read(true).write(true).open(path)?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at)?;
+    file.write_all_at(&[byte[0] ^ 1 << rng.below(8)], at).map(|()| "flipped a bit")
+}
+
+/// Removes the files that a repair has set aside, which allows another repair. Returns whether there were any.
+pub fn allow_next_repair(data: &Path) -> io::Result<bool> {
+    let aside = [data.join("member/damaged"), data.join("member/wal/damaged")];
+    let was_repaired = aside[0].exists();
+    aside.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)?;
+    Ok(was_repaired)
+}
+
+/// Follows a member's scrubs, to tell when a whole pass has found no damage.
+#[derive(Default)]
+pub struct Scrubs {
+    first_count: Option<f64>,
+}
+
+impl Scrubs {
+    /// Whether the member votes, and has passed a scrub that began after the first call. It blocks.
+    pub fn is_intact(&mut self, number: u8) -> bool {
+        let endpoint = format!("{}:{METRICS_PORT}", address(number));
+        let metrics = testkit::requests::http(&endpoint, "GET /metrics HTTP/1.1").unwrap_or_default();
         let values = |name: &'static str| {
             let lines = metrics.lines().filter(move |line| line.starts_with(name));
             lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
@@ -85,10 +111,31 @@ async fn supervise(member: &mut Member) -> anyhow::Result<()> {
             && values("etcd_server_is_learner")
                 .chain(values("quorate_quarantined"))
                 .all(|value| value == 0.0);
-        let count = values("quorate_scrubs_total").next().filter(|_| is_well);
-        first_count = first_count.or(count).filter(|first| count >= Some(*first));
-        // The first pass may have begun before the damage.
-        if first_count.is_some_and(|first| count >= Some(first + 2.0)) {
+        let Some(count) = values("quorate_scrubs_total").next() else {
+            return false;
+        };
+        match self.first_count {
+            // The first pass may have begun before the damage.
+            Some(first) if first <= count => is_well && count >= first + 2.0,
+            // A restart resets the count.
+            _ => {
+                self.first_count = Some(count);
+                false
+            }
+        }
+    }
+}
+
+/// Restarts the member whenever it exits, as a service manager would, until a scrub finds it intact and it votes.
+async fn supervise(member: &mut Member) -> anyhow::Result<()> {
+    let started = Instant::now();
+    let mut scrubs = Scrubs::default();
+    loop {
+        member.try_wait();
+        if !member.is_running() {
+            member.start();
+        }
+        if tokio::task::block_in_place(|| scrubs.is_intact(member.number)) {
             return Ok(());
         }
         if started.elapsed() > REPAIR_TIMEOUT {
@@ -108,8 +155,7 @@ pub async fn await_repair(member: &mut Member) -> anyhow::Result<()> {
         fs::copy(dir.join("snap/db"), old)?;
     }
     supervise(member).await?;
-    let aside = [dir.join("damaged"), dir.join("wal/damaged")];
-    println!("m{} is intact; files were set aside: {}", member.number, aside[0].exists());
-    aside.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)?;
+    let was_repaired = allow_next_repair(member.data())?;
+    println!("m{} is intact; files were set aside: {was_repaired}", member.number);
     Ok(())
 }

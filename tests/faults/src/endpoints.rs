@@ -1,18 +1,38 @@
 //! The members' client endpoints, and clients for them.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use client::{Client, Endpoint, PlainConnector, TlsConnector};
+use client::{BoxFuture, Client, Connector, Endpoint, Io, PlainConnector, TlsConnector};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// One client URL per member, and the TLS configuration for all of them.
 pub struct Endpoints {
     pub urls: Vec<Endpoint>,
-    pub tls: Option<rustls::ClientConfig>,
+    pub tls: Option<Credentials>,
+}
+
+/// A client's TLS configuration. New connections use the latest one, so that a test can rotate certificates.
+#[derive(Clone)]
+pub struct Credentials(Arc<Mutex<TlsConnector>>);
+
+impl Credentials {
+    pub fn new(config: rustls::ClientConfig) -> Credentials {
+        Credentials(Arc::new(Mutex::new(TlsConnector::new(config, None))))
+    }
+
+    pub fn replace(&self, config: rustls::ClientConfig) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = TlsConnector::new(config, None);
+    }
+}
+
+impl Connector for Credentials {
+    fn connect(&self, endpoint: &Endpoint) -> BoxFuture<std::io::Result<Box<dyn Io>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).connect(endpoint)
+    }
 }
 
 impl Endpoints {
@@ -35,7 +55,7 @@ impl Endpoints {
 
     fn open(&self, options: client::Options) -> Client {
         match &self.tls {
-            Some(tls) => Client::with_connector(options, TlsConnector::new(tls.clone(), None)),
+            Some(tls) => Client::with_connector(options, tls.clone()),
             None => Client::with_connector(options, PlainConnector),
         }
     }
@@ -51,6 +71,8 @@ fn options(request_timeout: Duration) -> client::Options {
         dial_timeout: Duration::from_millis(500),
         request_timeout: Some(request_timeout),
         max_send_message_bytes: 8 << 20,
+        // Otherwise a watch would wait forever for a host that has lost power.
+        keepalive_interval: Some(Duration::from_secs(10)),
         ..client::Options::default()
     }
 }
@@ -60,7 +82,9 @@ pub fn tls_from_files(ca: &Path, certificate: &Path, key: &Path) -> anyhow::Resu
     let read = |path: &Path| CertificateDer::from_pem_file(path).with_context(|| path.display().to_string());
     let key = PrivateKeyDer::from_pem_file(key).with_context(|| key.display().to_string())?;
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(read(ca)?)?;
+    for root in CertificateDer::pem_file_iter(ca).with_context(|| ca.display().to_string())? {
+        roots.add(root?)?;
+    }
     rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

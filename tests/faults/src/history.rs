@@ -2,23 +2,26 @@
 //!
 //! The first watcher to see a revision records it. All other watchers and all responses must agree with that record.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::pb::etcdserverpb::{RangeRequest, WatchResponse};
 use api::pb::mvccpb::event::EventType;
 use api::pb::mvccpb::{Event, KeyValue};
 use bytes::Bytes;
 use client::Client;
-use sim::checkers::Nanos;
 use sim::checkers::leases::Leases;
 use sim::checkers::responses::{self, Call};
-use sim::checkers::timeline::Timeline;
+use sim::checkers::timeline::{Keys, Timeline};
 use sim::checkers::watch_stream::WatchChecker;
+use sim::checkers::{Nanos, Revision, Value, watches};
 
-use crate::recorder::RANGE;
+use crate::recorder::{RANGE, parse_key};
 
 /// The prefix of leased keys. The lease ID follows it.
 pub const LEASE_PREFIX: &str = "lease/";
+
+/// The range that `RequestGenerator` uses.
+const GENERATED_KEYS: (&[u8], &[u8]) = (b"u/", b"u0");
 
 pub struct History {
     timeline: Mutex<Timeline>,
@@ -35,16 +38,99 @@ impl Default for History {
 }
 
 impl History {
-    /// Records and checks a response to a watch of all keys from revision 1.
+    /// A history that continues from `keys`, the store's content at `revision`.
+    pub fn starting_at(revision: Revision, keys: &Keys) -> History {
+        History {
+            timeline: Mutex::new(Timeline::starting_at(revision, keys)),
+            ..History::default()
+        }
+    }
+
+    fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first revision whose changes are recorded.
+    pub fn first_revision(&self) -> Revision {
+        self.timeline().first_revision()
+    }
+
+    /// The newest revision that any watcher has seen.
+    pub fn last_revision(&self) -> Revision {
+        self.timeline().last()
+    }
+
+    /// The highest revision to which a client may have compacted the store.
+    pub fn compacted(&self) -> Revision {
+        self.timeline().compacted
+    }
+
+    /// Records that a client is about to compact the store.
+    pub fn allow_compaction(&self, revision: Revision) {
+        let mut timeline = self.timeline();
+        timeline.compacted = timeline.compacted.max(revision);
+    }
+
+    /// # Errors
+    /// `kvs`, a range of all keys, is not the store's content at `revision`.
+    pub fn check_keys(&self, revision: Revision, kvs: Vec<KeyValue>) -> anyhow::Result<()> {
+        let mut expected = self.timeline().state(revision);
+        let summary = |kv: &KeyValue| {
+            let checksum = crc32c::crc32c(&kv.value);
+            format!("version {} from revision {} with the CRC {checksum:x}", kv.version, kv.mod_revision)
+        };
+        for mut kv in kvs {
+            detach_key_value(&mut kv);
+            let wanted = expected.remove(&kv.key);
+            if wanted.as_ref() != Some(&kv) {
+                let wanted = wanted.as_ref().map_or(String::from("absent"), summary);
+                anyhow::bail!("at revision {revision}, {:?} is {}, not {wanted}", kv.key, summary(&kv));
+            }
+        }
+        match expected.keys().next() {
+            Some(key) => anyhow::bail!("at revision {revision}, {key:?} is missing"),
+            None => Ok(()),
+        }
+    }
+
+    /// The changes of the keys that the recorder writes, as one watch that no compaction has interrupted.
+    pub fn recorded_changes(&self) -> anyhow::Result<watches::Watch> {
+        let timeline = self.timeline();
+        let mut watch = watches::Watch {
+            first: timeline.first_revision(),
+            last: timeline.last(),
+            events: Vec::new(),
+        };
+        for event in timeline.between(watch.first, watch.last).flat_map(|(_, events)| events) {
+            let Some(kv) = event.kv.as_ref().filter(|kv| kv.key.starts_with(RANGE.0)) else {
+                continue;
+            };
+            let value = if event.r#type == EventType::Put as i32 {
+                Some(Value(std::str::from_utf8(&kv.value)?.parse()?))
+            } else {
+                None
+            };
+            watch.events.push(watches::Event {
+                key: parse_key(kv).map_err(|status| anyhow::anyhow!("{}", status.message))?,
+                revision: kv.mod_revision,
+                value,
+                version: kv.version,
+                create_revision: kv.create_revision,
+            });
+        }
+        Ok(watch)
+    }
+
+    /// Records and checks a response to a watch of all keys from the first revision.
     ///
     /// # Errors
     /// The response contradicts the history, or shows that a lease expired early.
     pub fn observe(&self, follower: &mut WatchChecker, response: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
         let mut response = response.clone();
         for event in &mut response.events {
-            detach(event);
+            [&mut event.kv, &mut event.prev_kv].into_iter().flatten().for_each(detach_key_value);
         }
-        let mut timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timeline = self.timeline();
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
             let at = revision(&events[0]);
@@ -84,11 +170,13 @@ impl History {
     }
 
     /// Checks all responses against the history, and returns their number. Every revision must have been observed.
+    /// Afterwards, the history knows only the keys of these calls.
     ///
     /// # Errors
     /// The first violation.
     pub fn check(&self, calls: &[Call]) -> anyhow::Result<usize> {
-        let timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timeline = self.timeline();
+        timeline.retain_range(GENERATED_KEYS.0, GENERATED_KEYS.1);
         if let Some((first, second)) = responses::find_duplicate_put(&timeline) {
             anyhow::bail!("revisions {first} and {second} are the same write");
         }
@@ -107,20 +195,18 @@ pub async fn has_leases(client: &Client) -> bool {
     client.range(&request).await.map_or(true, |response| response.count > 0)
 }
 
-/// Copies the event's keys and values, so that they do not keep the whole response's buffer alive. Strips the padding
-/// from values.
-fn detach(event: &mut Event) {
-    for kv in [&mut event.kv, &mut event.prev_kv].into_iter().flatten() {
-        let KeyValue { key, value, .. } = kv;
-        let is_padded = key.starts_with(RANGE.0);
-        let len = if is_padded {
-            value.iter().position(|byte| *byte == b'.')
-        } else {
-            None
-        };
-        *value = Bytes::copy_from_slice(&value[..len.unwrap_or(value.len())]);
-        *key = Bytes::copy_from_slice(key);
+/// Copies the key and the value, so that they do not keep the whole response's buffer alive. Strips the padding from
+/// the value, unless it is corrupt.
+fn detach_key_value(kv: &mut KeyValue) {
+    let mut value = &kv.value[..];
+    if kv.key.starts_with(RANGE.0)
+        && let Some(dot) = value.iter().position(|byte| *byte == b'.')
+        && value[dot + 1..].iter().all(|byte| *byte == b'x')
+    {
+        value = &value[..dot];
     }
+    kv.value = Bytes::copy_from_slice(value);
+    kv.key = Bytes::copy_from_slice(&kv.key);
 }
 
 #[cfg(test)]
@@ -195,6 +281,19 @@ mod tests {
             let events = watch_response(vec![put("lease/7", 2), deleted("lease/7", 3)]);
             assert_eq!(history.observe(&mut follower(), &events, expired_at).is_err(), is_early);
         }
+    }
+
+    #[test]
+    fn a_range_is_compared_with_the_keys_of_earlier_windows() {
+        let kv = |key, revision| put(key, revision).kv.unwrap();
+        let history = History::starting_at(7, &Keys::from([("old".into(), kv("old", 3))]));
+        let mut follower = follower();
+        follower.begin_at(8);
+        history.observe(&mut follower, &watch_response(vec![put("f/1", 8)]), 0).unwrap();
+        history.check_keys(8, vec![kv("f/1", 8), kv("old", 3)]).unwrap();
+        assert!(history.check_keys(8, vec![kv("f/1", 8)]).is_err());
+        assert!(history.check_keys(8, vec![kv("f/1", 8), kv("old", 4)]).is_err());
+        assert!(history.check_keys(7, vec![kv("f/1", 8), kv("old", 3)]).is_err());
     }
 
     #[test]

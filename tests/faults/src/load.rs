@@ -14,20 +14,28 @@ use sim::cluster::SimRng;
 use tokio::task::JoinSet;
 
 use crate::endpoints::Endpoints;
-use crate::recorder::Recorder;
+use crate::recorder::{PROBE_KEYS, Recorder};
 
 /// A call that times out has an unknown outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of hot keys. They change every round, so that each key's history stays short.
 const HOT_KEYS: u64 = 8;
-const PROBE_KEYS: u32 = 64;
 const FIRST_HOT_KEY: u32 = 1000;
+const FIRST_BULK_KEY: u32 = 10_000_000;
+const BULK_KEYS: u64 = 2048;
+const BULK_WRITERS_PER_MEMBER: u32 = 48;
+/// The client number of the probe.
+pub const PROBE: u32 = 0;
+const FIRST_BULK_WRITER: u32 = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LoadConfig {
     pub workers: u32,
     /// Additional workers whose clients retry and fail over between members.
     pub failover_workers: u32,
+    /// The maximum number of additional puts per second and member. Their writers stay at one member, so that a faulty
+    /// member does not hold them all up.
+    pub bulk_rate: u32,
     /// A worker's delay after each call.
     pub pause: Duration,
     /// The interval between the probe's writes.
@@ -84,7 +92,29 @@ impl Load {
                 load.tasks.spawn(worker.work());
             }
         }
+        if config.bulk_rate > 0 {
+            load.start_bulk_writers(endpoints, config);
+        }
         load
+    }
+
+    fn start_bulk_writers(&mut self, endpoints: &Endpoints, config: LoadConfig) {
+        let mut number = FIRST_BULK_WRITER;
+        for client in endpoints.clients(CALL_TIMEOUT) {
+            for _ in 0..BULK_WRITERS_PER_MEMBER {
+                number += 1;
+                let worker = Worker {
+                    number,
+                    clients: vec![client.clone()],
+                    recorder: self.recorder.clone(),
+                    stop: self.stop.clone(),
+                    round: self.round.clone(),
+                    pause: Duration::from_secs(BULK_WRITERS_PER_MEMBER.into()) / config.bulk_rate,
+                    rng: SimRng::new(config.seed ^ (u64::from(number) << 32)),
+                };
+                self.tasks.spawn(worker.write_in_bulk());
+            }
+        }
     }
 
     /// Switches to a new set of hot keys.
@@ -117,11 +147,26 @@ impl Worker {
             let (recorder, key) = (self.recorder.clone(), Key(count % PROBE_KEYS));
             let value = recorder.new_value();
             calls.spawn(async move {
-                recorder.perform(&client, 0, key, Action::Put(value)).await;
+                recorder.perform(&client, PROBE, key, Action::Put(value)).await;
             });
             while calls.try_join_next().is_some() {}
         }
         while calls.join_next().await.is_some() {}
+    }
+
+    async fn write_in_bulk(mut self) {
+        const BACKOFF: Duration = Duration::from_millis(500);
+        let mut tick = tokio::time::interval(self.pause);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while !self.is_stopped() {
+            tick.tick().await;
+            let key = Key(FIRST_BULK_KEY + self.rng.below(BULK_KEYS) as u32);
+            let put = Action::Put(self.recorder.new_value());
+            let operation = self.recorder.perform(&self.clients[0], self.number, key, put).await;
+            if operation.and_then(|operation| operation.done).is_none() {
+                tokio::time::sleep(BACKOFF).await;
+            }
+        }
     }
 
     async fn work(mut self) {

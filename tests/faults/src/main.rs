@@ -7,12 +7,14 @@
 //! - Environment: `member`, `cluster` and `endpoints`. The sandbox, network and test CA are in `testkit`.
 //! - Clients: `load`, `kv_clients` and `watchers`. They record their results in `recorder` and `history`.
 //! - Control: `options`, `fault`, `run` and `report`.
+//! - Overlapping faults and procedures, for hours: `endurance`.
 //! - Subcommands for other harnesses: `writer`, `dns` and `lab`.
 
 mod cluster;
 mod damage;
 mod dns;
 mod endpoints;
+mod endurance;
 mod fault;
 mod history;
 mod kv_clients;
@@ -34,11 +36,12 @@ use testkit::sandbox;
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
     match arguments
-        .next_if(|word| ["writer", "dns", "network", "disk"].contains(&word.as_str()))
+        .next_if(|word| ["writer", "dns", "network", "disk", "endurance"].contains(&word.as_str()))
         .as_deref()
     {
         Some("network") => return block_on(async { lab::network(arguments) }),
         Some("disk") => return block_on(async { lab::disk(arguments) }),
+        Some("endurance") => return block_on(endurance::run(arguments)),
         Some("writer") => return block_on(writer::run(arguments)),
         Some(_) => return block_on(async { dns::run(arguments).map(|never| match never {}) }),
         None => {}
@@ -46,7 +49,7 @@ fn main() -> ExitCode {
     let options = match Options::parse(arguments) {
         Ok(Some(options)) => options,
         Ok(None) => {
-            print!("{}\n{}{}{}", options::HELP, writer::HELP, dns::HELP, lab::HELP);
+            print!("{}\n{}\n{}{}{}", options::HELP, endurance::HELP, writer::HELP, dns::HELP, lab::HELP);
             return ExitCode::SUCCESS;
         }
         Err(error) => {

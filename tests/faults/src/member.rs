@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use client::Client;
 
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Credentials, Endpoints};
 use crate::options::{BinaryKind, Options};
 use testkit::certificates::TestCa;
 use testkit::member::{MemberSpec, Signal};
@@ -58,7 +58,7 @@ impl ClusterSpec<'_> {
             .collect::<anyhow::Result<_>>()?;
         Ok(Endpoints {
             urls,
-            tls: self.tls.map(|ca| ca.client(Some("client"))),
+            tls: self.tls.map(|ca| Credentials::new(ca.client(Some("client")))),
         })
     }
 
@@ -107,16 +107,13 @@ impl ClusterSpec<'_> {
         if self.options.is_production {
             spec.fsync_delay = production::FSYNC;
         }
-        let mut set = |name: &str, value: String| spec.environment.push((name.to_owned(), value));
         if kind == BinaryKind::Ours && self.options.has_failpoints {
-            set("GOFAIL_HTTP", format!("{}:{GOFAIL_PORT}", address(number)));
+            let endpoint = format!("{}:{GOFAIL_PORT}", address(number));
+            spec.environment.push((String::from("GOFAIL_HTTP"), endpoint));
         }
         if let (BinaryKind::Ours, Some(library)) = (kind, &self.options.faketime) {
             std::fs::write(clock_file(&dir), "+0")?;
-            set("LD_PRELOAD", library.display().to_string());
-            set("FAKETIME_TIMESTAMP_FILE", clock_file(&dir).display().to_string());
-            set("FAKETIME_CACHE_DURATION", String::from("1"));
-            set("FAKETIME_DONT_FAKE_MONOTONIC", String::from("1"));
+            spec.environment.extend(faketime_environment(library, &clock_file(&dir)));
         }
         Ok(Member {
             number,
@@ -128,6 +125,17 @@ impl ClusterSpec<'_> {
             has_own_disk: self.disk_bytes.is_some(),
         })
     }
+}
+
+/// The variables with which libfaketime adds the seconds in `offset_file` to a process's wall clock.
+pub fn faketime_environment(library: &Path, offset_file: &Path) -> [(String, String); 4] {
+    let variables = [
+        ("LD_PRELOAD", library.display().to_string()),
+        ("FAKETIME_TIMESTAMP_FILE", offset_file.display().to_string()),
+        ("FAKETIME_CACHE_DURATION", String::from("1")),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", String::from("1")),
+    ];
+    variables.map(|(name, value)| (name.to_owned(), value))
 }
 
 fn clock_file(dir: &Path) -> PathBuf {

@@ -143,6 +143,7 @@ impl Options {
         LoadConfig {
             workers: self.workers,
             failover_workers: 0,
+            bulk_rate: 0,
             pause: self.pause,
             probe_interval: self.probe,
             seed: self.seed,

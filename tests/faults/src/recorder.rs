@@ -2,7 +2,7 @@
 //! clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use api::pb::etcdserverpb as pb;
@@ -16,6 +16,11 @@ use sim::checkers::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Se
 /// All keys begin with this.
 const PREFIX: &str = "f/";
 pub const RANGE: (&[u8], &[u8]) = (b"f/", b"f0");
+/// The probe writes the keys below this number.
+pub const PROBE_KEYS: u32 = 64;
+
+/// Begins the message of each error that this module finds in a successful response.
+const MALFORMED: &str = "received ";
 
 /// The write outage after a fault. Both times share one lock, so that a write from before the fault cannot end it.
 #[derive(Default)]
@@ -37,6 +42,10 @@ pub struct Recorder {
     failed: Mutex<Vec<u32>>,
     /// The bytes of padding in each value.
     pub value_bytes: usize,
+    /// The same for the probe's keys.
+    pub probe_bytes: usize,
+    /// The first response that no server may send. No checker would see it, because it yields no operation.
+    malformed: OnceLock<String>,
     /// Reads are serializable ones, which may be stale.
     pub stale_reads: bool,
 }
@@ -60,6 +69,8 @@ impl Recorder {
             gap: Mutex::default(),
             failed: Mutex::default(),
             value_bytes,
+            probe_bytes: value_bytes,
+            malformed: OnceLock::new(),
             stale_reads,
         }
     }
@@ -102,6 +113,12 @@ impl Recorder {
         failed.iter().filter(|client| is_selected(**client)).count()
     }
 
+    /// # Errors
+    /// A response was malformed, or held a key or value that no client wrote.
+    pub fn check_responses(&self) -> anyhow::Result<()> {
+        self.malformed.get().map_or(Ok(()), |what| Err(anyhow::anyhow!("{what}")))
+    }
+
     pub fn operations(&self) -> Vec<Operation> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -129,7 +146,12 @@ impl Recorder {
         let done = match result {
             Ok(result) => Some(Done { at, answer: result }),
             Err(status) if had_no_effect(&status) => return None,
-            Err(_) => None,
+            Err(status) => {
+                if status.message.starts_with(MALFORMED) {
+                    self.malformed.get_or_init(|| format!("key {}: {}", key.0, status.message));
+                }
+                None
+            }
         };
         let operation = Operation {
             client,
@@ -146,7 +168,7 @@ impl Recorder {
         let name = key_name(key);
         match action {
             Action::Put(value) => {
-                let response = connection.put(&self.put(name, value)).await?;
+                let response = connection.put(&self.put(key, value)).await?;
                 Ok(KeyResponse::Put {
                     revision: revision(response.header)?,
                 })
@@ -179,8 +201,8 @@ impl Recorder {
             Action::Swap { expect, value } => {
                 let op = |request| vec![pb::RequestOp { request: Some(request) }];
                 let request = pb::TxnRequest {
-                    compare: vec![self.compare(name.clone(), expect)],
-                    success: op(request_op::Request::RequestPut(self.put(name.clone(), value))),
+                    compare: vec![self.compare(key, expect)],
+                    success: op(request_op::Request::RequestPut(self.put(key, value))),
                     failure: op(request_op::Request::RequestRange(get(name))),
                 };
                 let response = connection.txn(&request).await?;
@@ -199,27 +221,28 @@ impl Recorder {
         }
     }
 
-    fn put(&self, key: Bytes, value: Value) -> pb::PutRequest {
+    fn put(&self, key: Key, value: Value) -> pb::PutRequest {
         pb::PutRequest {
-            key,
-            value: self.text(value),
+            key: key_name(key),
+            value: self.text(key, value),
             ..Default::default()
         }
     }
 
-    fn text(&self, value: Value) -> Bytes {
-        Bytes::from(format!("{}.{}", value.0, "x".repeat(self.value_bytes)))
+    fn text(&self, key: Key, value: Value) -> Bytes {
+        let padding = if key.0 < PROBE_KEYS { self.probe_bytes } else { self.value_bytes };
+        Bytes::from(format!("{}.{}", value.0, "x".repeat(padding)))
     }
 
-    fn compare(&self, key: Bytes, expect: Expect) -> pb::Compare {
+    fn compare(&self, key: Key, expect: Expect) -> pb::Compare {
         let (target, union) = match expect {
-            Expect::Value(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(self.text(value))),
+            Expect::Value(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(self.text(key, value))),
             Expect::ModRevision(revision) => (compare::CompareTarget::Mod, compare::TargetUnion::ModRevision(revision)),
         };
         pb::Compare {
             result: compare::CompareResult::Equal as i32,
             target: target as i32,
-            key,
+            key: key_name(key),
             target_union: Some(union),
             ..Default::default()
         }
@@ -275,8 +298,8 @@ fn key_name(key: Key) -> Bytes {
     Bytes::from(format!("{PREFIX}{:08}", key.0))
 }
 
-fn unexpected(what: &'static str) -> Status {
-    Status::new(Code::Internal, what)
+fn unexpected(what: &str) -> Status {
+    Status::new(Code::Internal, format!("{MALFORMED}{what}"))
 }
 
 fn revision(header: Option<pb::ResponseHeader>) -> Result<i64, Status> {
@@ -294,10 +317,11 @@ pub fn parse_key(kv: &KeyValue) -> Result<Key, Status> {
 
 /// Parses the number before the padding.
 pub fn parse_value(kv: &KeyValue) -> Result<Value, Status> {
-    let text = std::str::from_utf8(&kv.value).ok().and_then(|text| text.split('.').next());
-    text.and_then(|text| text.parse().ok())
-        .map(Value)
-        .ok_or_else(|| unexpected("a value that no client wrote"))
+    let parts = std::str::from_utf8(&kv.value).ok().and_then(|text| text.split_once('.'));
+    match parts.map(|(number, padding)| (number.parse(), padding)) {
+        Some((Ok(number), padding)) if padding.bytes().all(|byte| byte == b'x') => Ok(Value(number)),
+        _ => Err(unexpected("a value that no client wrote")),
+    }
 }
 
 fn seen(kv: &KeyValue) -> Result<Seen, Status> {
@@ -310,6 +334,18 @@ fn seen(kv: &KeyValue) -> Result<Seen, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_corrupt_byte_in_the_padding_is_detected() {
+        let parse = |value: &'static str| {
+            parse_value(&KeyValue {
+                value: value.into(),
+                ..Default::default()
+            })
+        };
+        assert_eq!(parse("17.xxx").ok(), Some(Value(17)));
+        assert!(parse("17.xyx").is_err());
+    }
 
     #[test]
     fn a_write_that_began_before_the_fault_does_not_end_the_gap() {

@@ -70,7 +70,7 @@ pub async fn run(fault: Fault, options: &Options, network: &Network, dir: &Path)
         let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
         println!("longest time without an acknowledged write: {:?}", Duration::from_nanos(longest));
     }
-    if let Err(error) = result {
+    if let Err(error) = result.and_then(|()| recorder.check_responses()) {
         report.violations.push(format!("{error:#}"));
         return Ok(report);
     }
@@ -106,6 +106,7 @@ async fn run_production(
     let result = run_rounds(fault, spec.options, cluster, &load, report).await;
     load.stop().await;
     result?;
+    recorder.check_responses()?;
     cluster.wait_until_settled(recorder.highest_revision(), RECOVERY_TIMEOUT).await?;
     report.events = Some(workload.stop().await?.events);
     let (revision, found) = recorder.read_all(&endpoints.client(0, RECOVERY_TIMEOUT), FINAL_READER).await?;
@@ -166,9 +167,8 @@ async fn wait(what: &str, timeout: Duration, is_done: impl Fn() -> bool) -> anyh
 
 /// What the clients observed of the cluster by the end of the run.
 struct Observations {
-    watches: Vec<Watch>,
-    /// Watches from revision 1 that started after the last round, one per member.
-    histories: Vec<Watch>,
+    /// The changes on which all watchers agree, including one per member that started after the last round.
+    changes: Watch,
     last: HashMap<sim::checkers::Key, sim::checkers::Seen>,
 }
 
@@ -193,12 +193,11 @@ async fn collect_observations(
         .await
         .map_err(|status| anyhow::anyhow!("the final read failed: {}", status.message))?;
     let histories = Watchers::for_all_keys(&spec.endpoints()?, recorder, history);
-    let watches = watchers.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
-    let histories = histories.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
+    watchers.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
+    histories.wait_for_revision(revision, RECOVERY_TIMEOUT).await?;
     compare_hashes(spec, cluster, revision, report).await?;
     Ok(Observations {
-        watches,
-        histories,
+        changes: history.recorded_changes()?,
         last: found.into_iter().collect(),
     })
 }
@@ -243,12 +242,7 @@ fn check_operations(
 
 fn check_observations(operations: &[Operation], observations: &Observations, report: &mut FaultReport) {
     check_operations(operations, &observations.last, report);
-    let history: HashSet<i64> = observations
-        .histories
-        .iter()
-        .take(1)
-        .flat_map(|watch| watch.events.iter().map(|event| event.revision))
-        .collect();
+    let history: HashSet<i64> = observations.changes.events.iter().map(|event| event.revision).collect();
     let acknowledged = operations.iter().filter_map(Operation::acknowledged);
     let missing = acknowledged.filter(|revision| !history.contains(revision)).count();
     report.lost = missing.max(report.lost);
@@ -257,10 +251,9 @@ fn check_observations(operations: &[Operation], observations: &Observations, rep
             .violations
             .push(format!("{missing} acknowledged writes are not in the history"));
     }
-    let all: Vec<Watch> = observations.watches.iter().chain(&observations.histories).cloned().collect();
-    match watches::check(operations, &all) {
+    match watches::check(operations, std::slice::from_ref(&observations.changes)) {
         Ok(events) => report.events = Some(events),
-        Err((number, fault)) => report.violations.push(format!("watch {number}: {fault}")),
+        Err((_, fault)) => report.violations.push(format!("watch: {fault}")),
     }
 }
 

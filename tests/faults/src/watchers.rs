@@ -28,7 +28,7 @@ pub struct Watchers {
 struct Observed {
     /// The revision of the last event.
     reached: AtomicI64,
-    /// The events of the keys that [`Recorder`] writes.
+    /// The events of the keys that [`Recorder`] writes, unless a history checks them as they arrive.
     events: Mutex<Vec<Event>>,
     /// A response that no server may send. It stops the watcher.
     violation: OnceLock<anyhow::Error>,
@@ -39,19 +39,20 @@ struct Watcher {
     /// The index of the client in use.
     current: usize,
     follower: WatchChecker,
-    /// Set for watchers of all keys from revision 1, which must agree on the history.
+    /// Set for watchers of all keys, which must agree on the history.
     history: Option<(Arc<History>, Arc<Recorder>)>,
     observed: Arc<Observed>,
 }
 
 impl Watchers {
-    /// Watches all keys from revision 1, and checks every response against `history`.
+    /// Watches all keys from the first revision of `history`, and checks every response against it.
     pub fn for_all_keys(endpoints: &Endpoints, recorder: &Arc<Recorder>, history: &Arc<History>) -> Watchers {
+        let start_revision = history.first_revision();
         let history = Some((history.clone(), recorder.clone()));
         Watchers::start(endpoints, &history, |number| pb::WatchCreateRequest {
             key: Bytes::from_static(&[0]),
             range_end: Bytes::from_static(&[0]),
-            start_revision: 1,
+            start_revision,
             prev_kv: number % 2 == 1,
             progress_notify: true,
             ..Default::default()
@@ -90,8 +91,16 @@ impl Watchers {
         }
     }
 
-    /// Waits until every watcher has reached the final revision `last`, and returns their events. A timeout is not an
-    /// error here: the checkers report missing events.
+    /// # Errors
+    /// A watcher has received a response that no server may send.
+    pub fn check(&self) -> anyhow::Result<()> {
+        match self.watchers.iter().find_map(|(_, observed)| observed.violation.get()) {
+            Some(violation) => bail!("{violation:#}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until every watcher has reached the final revision `last`, and returns their events.
     pub async fn wait_for_revision(&self, last: i64, timeout: Duration) -> anyhow::Result<Vec<Watch>> {
         let started = Instant::now();
         let mut watches = Vec::new();
@@ -100,8 +109,10 @@ impl Watchers {
             {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            if let Some(violation) = observed.violation.get() {
-                bail!("{violation:#}");
+            self.check()?;
+            let reached = observed.reached.load(Ordering::Relaxed).max(self.first - 1);
+            if reached < last {
+                bail!("a watcher is still at revision {reached} of {last} after {timeout:?}");
             }
             watches.push(Watch {
                 first: self.first,
@@ -144,17 +155,18 @@ impl Watcher {
             return Ok(());
         }
         while let Ok(Some(response)) = responses.message().await {
-            if response.canceled && response.compact_revision != 0 {
+            let compacted = self.history.as_ref().map_or(0, |(history, _)| history.compacted());
+            if response.compact_revision > compacted {
                 bail!(
-                    "a watch was cancelled as compacted, but no compaction ran: {}",
-                    response.cancel_reason
+                    "a watch was cancelled as compacted at revision {}, but no such compaction ran",
+                    response.compact_revision
                 );
-            }
-            if response.canceled {
-                return Ok(());
             }
             if let Some((history, recorder)) = &self.history {
                 history.observe(&mut self.follower, &response, recorder.now())?;
+            }
+            if response.canceled {
+                return Ok(());
             }
             for event in &response.events {
                 self.handle_event(event)?;
@@ -167,7 +179,7 @@ impl Watcher {
         let kv = event.kv.as_ref().context("an event without a key")?;
         // The resume revision never decreases. The checkers report an event that is out of order.
         self.follower.begin_at(kv.mod_revision + 1);
-        if kv.key.starts_with(RANGE.0) {
+        if self.history.is_none() {
             self.record_event(kv, event.r#type == EventType::Put as i32)?;
         }
         self.observed.reached.fetch_max(kv.mod_revision, Ordering::Relaxed);

@@ -19,7 +19,7 @@ use api::pb::etcdserverpb as pb;
 use client::Client;
 use sim::checkers::{Key, Operation, Revision, Seen, durable, linearizable, revisions, watches};
 
-use crate::endpoints::{Endpoints, tls_from_files};
+use crate::endpoints::{Credentials, Endpoints, tls_from_files};
 use crate::load::{Load, LoadConfig};
 use crate::recorder::{RANGE, Recorder};
 use crate::watchers::Watchers;
@@ -36,6 +36,7 @@ const READER: u32 = 1_000_000;
 /// A light load, because the cluster shares its host with other work.
 const LOAD: LoadConfig = LoadConfig {
     workers: 3,
+    bulk_rate: 0,
     failover_workers: 3,
     pause: Duration::from_millis(30),
     probe_interval: Duration::from_millis(20),
@@ -94,7 +95,8 @@ fn parse_endpoints(mut arguments: impl Iterator<Item = String>) -> anyhow::Resul
         bail!("at least one client URL is required");
     }
     let file = |name: &str| files.get(name).with_context(|| format!("{name} is missing"));
-    let tls = Some(tls_from_files(file("--cacert")?, file("--cert")?, file("--key")?)?);
+    let config = tls_from_files(file("--cacert")?, file("--cert")?, file("--key")?)?;
+    let tls = Some(Credentials::new(config));
     Ok(Endpoints { urls, tls })
 }
 
@@ -160,6 +162,7 @@ async fn read_all(endpoints: &Endpoints, recorder: &Recorder) -> anyhow::Result<
 
 async fn check_history(endpoints: &Endpoints, recorder: &Recorder, watchers: &Watchers) -> anyhow::Result<String> {
     let found = read_all(endpoints, recorder).await?;
+    recorder.check_responses()?;
     let operations = recorder.operations();
     if let Some(lost) = durable::lost(&operations, &found).first() {
         bail!("{lost}");

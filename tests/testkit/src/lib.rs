@@ -11,4 +11,5 @@ pub mod ports;
 pub mod requests;
 pub mod sandbox;
 pub mod slow_fsync;
+pub mod volume;
 pub mod wait;

@@ -4,6 +4,8 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub use rustix::process::Signal;
@@ -46,6 +48,8 @@ pub struct MemberSpec {
     /// The host of a [`crate::network::Network`] on which the member runs. That needs `arguments`.
     pub host: Option<u8>,
     pub fsync_delay: Duration,
+    /// A further delay of each fsync, in milliseconds, which may change while the member runs.
+    pub extra_fsync_ms: Option<Arc<AtomicU64>>,
 }
 
 impl MemberSpec {
@@ -67,6 +71,7 @@ impl MemberSpec {
             binary: None,
             host: None,
             fsync_delay: Duration::ZERO,
+            extra_fsync_ms: None,
         }
     }
 
@@ -102,7 +107,8 @@ impl MemberSpec {
             .expect("the log file opens");
         let mut words: Vec<OsString> = Vec::new();
         if let Some(host) = self.host {
-            words.extend(["ip", "netns", "exec", &namespace(host)].map(OsString::from));
+            // `ip netns exec` would also copy the mounts, and so keep the other members' volumes mounted.
+            words.extend(["nsenter", &format!("--net=/run/netns/{}", namespace(host))].map(OsString::from));
         }
         if let Some(shell) = &self.shell {
             words.extend(["sh", "-c", &format!("{shell}; exec \"$0\" \"$@\"")].map(OsString::from));
@@ -116,8 +122,16 @@ impl MemberSpec {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(file);
+        let fixed = self.fsync_delay;
+        let child = match self.extra_fsync_ms.clone() {
+            Some(extra) => {
+                let delay = move || fixed + Duration::from_millis(extra.load(Ordering::Relaxed));
+                crate::slow_fsync::spawn_with(&mut command, delay)
+            }
+            None => crate::slow_fsync::spawn(&mut command, fixed),
+        };
         Member {
-            child: crate::slow_fsync::spawn(&mut command, self.fsync_delay).expect("etcd starts"),
+            child: child.expect("etcd starts"),
             endpoint: format!("{}:{}", self.host.map_or(Ipv4Addr::LOCALHOST, address), self.client_port),
             log: self.log.clone(),
         }

@@ -23,6 +23,7 @@ use crate::sandbox::command;
 pub const CLIENTS: u8 = 100;
 /// The MTU of a TUN device, and so the maximum size of a read.
 const MTU_BYTES: usize = 1500;
+const MAX_QUEUE_TIME: Duration = Duration::from_millis(200);
 
 pub fn address(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host)
@@ -44,6 +45,8 @@ pub struct Link {
     pub loss: u32,
     /// Larger packets are lost, as with a wrong MTU.
     pub max_bytes: Option<usize>,
+    /// Packets beyond this rate wait in a queue of [`MAX_QUEUE_TIME`], and are lost if it is full.
+    pub bytes_per_second: Option<u32>,
 }
 
 /// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
@@ -106,12 +109,23 @@ impl Network {
 
     /// Removes all faults. Only the base round-trip time between members remains.
     pub fn heal(&self) {
-        self.set(Link::default(), |_, _| true);
-        let delayed = Link {
-            delay: self.round_trip / 2,
-            ..Link::default()
-        };
-        self.set(delayed, |from, to| from != CLIENTS && to != CLIENTS);
+        self.replace_faults(|_, _, _| {});
+    }
+
+    /// Removes all faults, and lets `impair(sender, receiver, link)` add new ones. No packet passes in between.
+    pub fn replace_faults(&self, impair: impl Fn(u8, u8, &mut Link)) {
+        let hosts = &self.router.hosts;
+        let mut links = self.router.links.write().unwrap_or_else(PoisonError::into_inner);
+        for (from, sender) in hosts.iter().enumerate() {
+            for (to, receiver) in hosts.iter().enumerate() {
+                let mut link = Link::default();
+                if *sender != CLIENTS && *receiver != CLIENTS {
+                    link.delay = self.round_trip / 2;
+                }
+                impair(*sender, *receiver, &mut link);
+                links[from * hosts.len() + to] = link;
+            }
+        }
     }
 }
 
@@ -119,6 +133,7 @@ impl Router {
     fn read(&self, from: usize) {
         let mut rng = SplitMix(from as u64);
         let mut packet = [0; MTU_BYTES];
+        let mut busy_until = vec![Instant::now(); self.hosts.len()];
         while let Ok(size) = (&self.devices[from]).read(&mut packet) {
             let packet = &packet[..size];
             // Forwards only IPv4 packets to known hosts. Byte 19 is the last byte of the destination address.
@@ -126,16 +141,26 @@ impl Router {
                 .then(|| self.hosts.iter().position(|host| *host == packet[19]))
                 .flatten();
             if let Some(to) = to {
-                self.forward(from, to, packet, &mut rng);
+                self.forward(from, to, packet, &mut busy_until[to], &mut rng);
             }
         }
     }
 
-    fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SplitMix) {
-        let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
+    /// `busy_until` is when the link will have sent its queue.
+    fn forward(&self, from: usize, to: usize, packet: &[u8], busy_until: &mut Instant, rng: &mut SplitMix) {
+        let mut link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
         if link.is_cut || link.max_bytes.is_some_and(|max| packet.len() > max) || rng.below(1000) < u64::from(link.loss)
         {
             return;
+        }
+        if let Some(rate) = link.bytes_per_second {
+            let now = Instant::now();
+            let queued = busy_until.saturating_duration_since(now);
+            if queued > MAX_QUEUE_TIME {
+                return;
+            }
+            *busy_until = now + queued + Duration::from_secs(packet.len() as u64) / rate;
+            link.delay += *busy_until - now;
         }
         if link.delay.is_zero() {
             self.write(to, packet);

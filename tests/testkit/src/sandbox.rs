@@ -73,6 +73,11 @@ pub fn prepare() -> anyhow::Result<()> {
 
 /// Runs a command that must succeed.
 pub fn command(name: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    output(name, arguments).map(drop)
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub fn output(name: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(name)
         .args(arguments)
         .output()
@@ -80,5 +85,5 @@ pub fn command(name: &str, arguments: &[&str]) -> anyhow::Result<()> {
     if !output.status.success() {
         bail!("{name} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

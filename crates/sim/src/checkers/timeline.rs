@@ -44,6 +44,22 @@ pub enum Fault {
 }
 
 impl Timeline {
+    /// A timeline that continues from `keys`, the store's content at `revision`.
+    pub fn starting_at(revision: Revision, keys: &Keys) -> Timeline {
+        let as_version = |kv: &KeyValue| (kv.key.clone(), vec![(kv.mod_revision, Some(kv.clone()))]);
+        Timeline {
+            changes: BTreeMap::new(),
+            keys: keys.values().map(as_version).collect(),
+            restored: revision,
+            compacted: revision,
+        }
+    }
+
+    /// Forgets the content of the keys outside a range. Checking a response takes time for each known key.
+    pub fn retain_range(&mut self, from: &[u8], range_end: &[u8]) {
+        self.keys.retain(|key, _| is_in_range(key, from, range_end));
+    }
+
     /// Records a revision's changes.
     ///
     /// # Errors

@@ -1,0 +1,229 @@
+//! Derives a window's faults and procedures from the seed. Each kind has a timer of its own, so they overlap.
+
+use std::time::Duration;
+
+use sim::cluster::SimRng;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Kill,
+    Term,
+    Pause,
+    /// One host loses what it has not synced, and is silent until it boots.
+    PowerLoss,
+    PowerLossOfAll,
+    /// Another cluster responds at the peer URL of a stopped member.
+    ReusedAddress,
+    Isolate,
+    CutIncoming,
+    CutOutgoing,
+    CutLink,
+    /// Large packets are lost, as with a wrong MTU.
+    LargeIncoming,
+    LargeOutgoing,
+    LargeOnLink,
+    /// Delay, jitter and loss on all peer links of one host.
+    LossyLinks,
+    ThinLinks,
+    Clock,
+    SlowDisk,
+    HungDisk,
+    FullDisk,
+    /// A member needs a snapshot and has no room for it, while clients fill the leader's WAL.
+    StarvedMember,
+    CorruptDatabase,
+    CorruptWal,
+    CorruptChecksums,
+    UnreadableDatabase,
+    UnreadableWal,
+    LostDisk,
+    /// A member starts before its volume is mounted.
+    LateVolume,
+
+    Compact,
+    Defragment,
+    ChangeUsers,
+    Restore,
+    MoveLeader,
+    RotateCertificates,
+    RotateCa,
+    ChangeMembers,
+    SwapForEtcd,
+    SwapForPrevious,
+}
+
+/// Each fault's name, and its weight among the faults of a window.
+const FAULTS: [(Kind, &str, u64); 27] = [
+    (Kind::Kill, "kill", 8),
+    (Kind::Term, "term", 4),
+    (Kind::Pause, "pause", 6),
+    (Kind::PowerLoss, "power-loss", 6),
+    (Kind::PowerLossOfAll, "power-loss-of-all", 2),
+    (Kind::ReusedAddress, "reused-address", 2),
+    (Kind::Isolate, "isolate", 6),
+    (Kind::CutIncoming, "cut-incoming", 3),
+    (Kind::CutOutgoing, "cut-outgoing", 3),
+    (Kind::CutLink, "cut-link", 6),
+    (Kind::LargeIncoming, "large-incoming", 2),
+    (Kind::LargeOutgoing, "large-outgoing", 2),
+    (Kind::LargeOnLink, "large-on-link", 2),
+    (Kind::LossyLinks, "lossy-links", 3),
+    (Kind::ThinLinks, "thin-links", 3),
+    (Kind::Clock, "clock", 2),
+    (Kind::SlowDisk, "slow-disk", 4),
+    (Kind::HungDisk, "hung-disk", 4),
+    (Kind::FullDisk, "full-disk", 3),
+    (Kind::StarvedMember, "starved-member", 1),
+    (Kind::CorruptDatabase, "corrupt-database", 6),
+    (Kind::CorruptWal, "corrupt-wal", 2),
+    (Kind::CorruptChecksums, "corrupt-checksums", 1),
+    (Kind::UnreadableDatabase, "unreadable-database", 2),
+    (Kind::UnreadableWal, "unreadable-wal", 1),
+    (Kind::LostDisk, "lost-disk", 2),
+    (Kind::LateVolume, "late-volume", 2),
+];
+
+/// Each procedure's name, and the mean time between two of its runs in seconds.
+const PROCEDURES: [(Kind, &str, u64); 10] = [
+    (Kind::Compact, "compact", 15),
+    (Kind::Defragment, "defragment", 40),
+    (Kind::ChangeUsers, "change-users", 30),
+    (Kind::Restore, "restore", 90),
+    (Kind::MoveLeader, "move-leader", 40),
+    (Kind::RotateCertificates, "rotate-certificates", 60),
+    (Kind::RotateCa, "rotate-ca", 180),
+    (Kind::ChangeMembers, "change-members", 90),
+    (Kind::SwapForEtcd, "swap-for-etcd", 120),
+    (Kind::SwapForPrevious, "swap-for-previous", 240),
+];
+
+impl Kind {
+    pub fn all() -> impl Iterator<Item = Kind> {
+        FAULTS.iter().chain(&PROCEDURES).map(|(kind, ..)| *kind)
+    }
+
+    fn row(self) -> &'static (Kind, &'static str, u64) {
+        let mut rows = FAULTS.iter().chain(&PROCEDURES);
+        rows.find(|(kind, ..)| *kind == self).expect("every kind has a row")
+    }
+
+    pub fn name(self) -> &'static str {
+        self.row().1
+    }
+
+    pub fn from_name(name: &str) -> Option<Kind> {
+        Kind::all().find(|kind| kind.name() == name)
+    }
+
+    pub fn is_fault(self) -> bool {
+        FAULTS.iter().any(|(kind, ..)| *kind == self)
+    }
+}
+
+/// Which member a fault hits. The cluster's state at that time decides which host that is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Aim {
+    Any,
+    Leader,
+    /// The next member that begins a repair, a join or the receipt of a snapshot.
+    Busy,
+    /// The member that sends it the data.
+    Source,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// From the start of the window.
+    pub at: Duration,
+    pub kind: Kind,
+    pub duration: Duration,
+    pub aim: Aim,
+    /// For all further choices.
+    pub seed: u64,
+}
+
+/// Chooses some of `kinds`, and returns their steps in the order of time.
+///
+/// A window with few kinds repeats their combinations often, which one with all kinds would rarely reach.
+pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
+    let mut rng = SimRng::new(SimRng::new(seed).next_u64() ^ window);
+    let percent = if kinds.len() < 8 { 100 } else { rng.between(40, 80) };
+    let chosen: Vec<Kind> = kinds
+        .iter()
+        .copied()
+        .filter(|kind| *kind == Kind::Compact || rng.percent(percent))
+        .collect();
+    let total_weight: u64 = chosen.iter().filter(|kind| kind.is_fault()).map(|kind| kind.row().2).sum();
+    let faults_per_minute = rng.between(10, 26);
+    let mut steps = Vec::new();
+    for kind in chosen {
+        let mean_seconds = if kind.is_fault() {
+            60.0 * total_weight as f64 / (kind.row().2 * faults_per_minute) as f64
+        } else {
+            kind.row().2 as f64
+        };
+        let mut at = Duration::ZERO;
+        loop {
+            at += Duration::from_secs_f64(-mean_seconds * fraction(&mut rng).ln());
+            if at >= length {
+                break;
+            }
+            steps.push(Step {
+                at,
+                kind,
+                duration: duration(kind, &mut rng).min(length - at + Duration::from_secs(1)),
+                aim: rng.pick(&[Aim::Any, Aim::Any, Aim::Any, Aim::Leader, Aim::Leader, Aim::Busy, Aim::Source]),
+                seed: rng.next_u64(),
+            });
+        }
+    }
+    steps.sort_by_key(|step| step.at);
+    steps
+}
+
+/// A number above 0, and at most 1.
+fn fraction(rng: &mut SimRng) -> f64 {
+    rng.between(1, 1_000_000) as f64 / 1e6
+}
+
+/// Most faults are short. Otherwise the cluster would have a majority too rarely for the liveness check.
+fn duration(kind: Kind, rng: &mut SimRng) -> Duration {
+    let (shortest, longest): (f64, f64) = match (kind, rng.below(100)) {
+        (Kind::StarvedMember, _) => (100.0, 150.0),
+        (Kind::PowerLossOfAll, _) | (_, 0..70) => (0.5, 5.0),
+        (_, 70..96) => (5.0, 25.0),
+        _ => (25.0, 180.0),
+    };
+    Duration::from_secs_f64(shortest * (longest / shortest).powf(fraction(rng)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LENGTH: Duration = Duration::from_secs(180);
+
+    #[test]
+    fn the_seed_and_the_window_determine_the_plan() {
+        let kinds: Vec<Kind> = Kind::all().collect();
+        assert_eq!(plan(1, 2, LENGTH, &kinds), plan(1, 2, LENGTH, &kinds));
+        assert_ne!(plan(1, 2, LENGTH, &kinds), plan(2, 1, LENGTH, &kinds));
+        assert_ne!(plan(1, 2, LENGTH, &kinds), plan(1, 3, LENGTH, &kinds));
+    }
+
+    #[test]
+    fn an_hour_has_every_kind_and_faults_from_half_a_second_to_minutes() {
+        let kinds: Vec<Kind> = Kind::all().collect();
+        let steps: Vec<Step> = (1..=20).flat_map(|window| plan(1, window, LENGTH, &kinds)).collect();
+        for kind in kinds {
+            assert!(steps.iter().any(|step| step.kind == kind), "{kind:?} is missing");
+            assert_eq!(Kind::from_name(kind.name()), Some(kind));
+        }
+        let durations = steps
+            .iter()
+            .filter(|step| step.kind.is_fault())
+            .map(|step| step.duration.as_millis());
+        assert!((500..600).contains(&durations.clone().min().unwrap()));
+        assert!(durations.max().unwrap() > 120_000);
+    }
+}
