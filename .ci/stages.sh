@@ -320,9 +320,8 @@ stage_doctor() {
   local ours=$bin
   # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
   [[ $tier != release ]] || ours=$PWD/target/dist
-  # A busy machine can add a real fault of its own, so each fault gets up to three clusters.
-  timeout 400 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -parallel 8
-  timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -any -runs 3 -on-etcd slow-disk one-way-link dead-member unequal-flags
+  timeout 600 "$tool/doctor" -ours "$ours" -go "$go37" -quick -parallel 8
+  timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -quick -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 
 stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3"

@@ -31,7 +31,8 @@ var faults = []fault{
 	{name: "none", inject: func(c *cluster) { c.blamed = "" }, lasts: 3 * time.Second},
 	{name: "slow-disk", finding: "slow-disk", inject: func(c *cluster) { c.delaySyncs("50ms") }},
 	{name: "hung-disk", finding: "hung-disk", inject: func(c *cluster) { c.delaySyncs("600s") }, lasts: 3 * time.Second},
-	{name: "disk-stall", finding: "disk-stall", inject: diskStall, lasts: 3 * time.Second, needsQuorate: true},
+	// The member stays unfit for five election timeouts after the stall, and that finding would come first.
+	{name: "disk-stall", finding: "disk-stall", inject: diskStall, lasts: 6 * time.Second, needsQuorate: true},
 	{name: "process-stall", finding: "process-stall", inject: processStall, lasts: 3 * time.Second, needsQuorate: true},
 	{name: "cpu-starved", finding: "cpu-starved", inject: starve},
 	{name: "cpu-throttled", finding: "cpu-throttled", inject: throttle, lasts: time.Second},
@@ -173,6 +174,8 @@ func killTwo(c *cluster) {
 }
 
 func restartWithoutQuorum(c *cluster) {
+	// The survivor must have stored the others' client URLs. Without them, the doctor cannot tell dead members from unreachable ones.
+	time.Sleep(time.Second)
 	killTwo(c)
 	survivor := c.others()[0]
 	survivor.Kill()
@@ -220,8 +223,12 @@ func slowWatcher(c *cluster) {
 
 // fillQuota fills all members alike.
 func fillQuota(c *cluster) {
-	c.put(170, 100_000)
-	await("the files have grown", func() bool { return must(c.victim.client.Status(c.ctx, c.victim.ClientURL)).DbSize > 17_000_000 })
+	hasGrown := func() bool { return must(c.victim.client.Status(c.ctx, c.victim.ClientURL)).DbSize > 17_000_000 }
+	// On a slow machine, the same values take more commits, and their free pages would exceed the quota.
+	for n := 0; n < 170 && !hasGrown(); n++ {
+		must(c.victim.client.Put(c.ctx, fmt.Sprint("/data/", n), strings.Repeat("x", 100_000)))
+	}
+	await("the files have grown", hasGrown)
 	c.blamed = anyMember
 }
 

@@ -21,7 +21,7 @@ var (
 	onEtcd   = flag.Bool("on-etcd", false, "run the members with etcd's binaries")
 	runs     = flag.Int("runs", 20, "new clusters per fault")
 	parallel = flag.Int("parallel", 4, "clusters at a time")
-	anyRun   = flag.Bool("any", false, "pass a fault at its first right run, instead of requiring 95% of them")
+	quick    = flag.Bool("quick", false, "instead of 95% of -runs, require 3 right runs of 3, 6 of 7 or 9 of 11")
 )
 
 func main() {
@@ -47,59 +47,36 @@ func main() {
 	results := make([]result, len(selected))
 	slots := make(chan struct{}, *parallel)
 	var all sync.WaitGroup
-	for run := range *runs {
-		for n, f := range selected {
-			if slots <- struct{}{}; *anyRun && results[n].hasPassed() {
-				<-slots
-				continue
-			}
-			all.Go(func() {
-				defer func() { <-slots }()
-				results[n].add(f.name, try(f, run))
-			})
+	go watchForOverload()
+	for n, f := range selected {
+		r := &results[n]
+		runOnce := func(run int) {
+			slots <- struct{}{}
+			defer func() { <-slots }()
+			r.add(f.name, try(f, run))
 		}
-		if *anyRun {
-			all.Wait()
+		if *quick {
+			all.Go(func() {
+				for !r.passesQuickly() && !r.failsQuickly() {
+					runOnce(r.runs)
+				}
+			})
+			continue
+		}
+		for run := range *runs {
+			all.Go(func() { runOnce(run) })
 		}
 	}
 	all.Wait()
-	fmt.Println("| fault | right | runs | longest verdict (s) |\n| --- | ---: | ---: | ---: |")
+	fmt.Println("| fault | right | runs | disturbed runs | longest verdict (s) |\n| --- | ---: | ---: | ---: | ---: |")
 	failed := false
 	for n, f := range selected {
 		r := &results[n]
-		fmt.Printf("| %s | %d | %d | %.1f |\n", f.name, r.right, r.runs, r.longest.Seconds())
-		failed = failed || r.right == 0 || !*anyRun && 20*r.right < 19*r.runs
+		fmt.Printf("| %s | %d | %d | %d | %.1f |\n", f.name, r.right, r.runs, r.disturbed, r.longest.Seconds())
+		failed = failed || !r.hasPassed()
 	}
 	if failed {
 		os.Exit(1)
-	}
-}
-
-type outcome struct {
-	problem string
-	took    time.Duration
-}
-
-type result struct {
-	sync.Mutex
-	right, runs int
-	longest     time.Duration
-}
-
-func (r *result) hasPassed() bool {
-	r.Lock()
-	defer r.Unlock()
-	return r.right > 0
-}
-
-func (r *result) add(name string, o outcome) {
-	r.Lock()
-	defer r.Unlock()
-	r.runs, r.longest = r.runs+1, max(r.longest, o.took)
-	if o.problem == "" {
-		r.right++
-	} else {
-		fmt.Fprintf(os.Stderr, "%s: %s\n", name, o.problem)
 	}
 }
 
@@ -110,6 +87,7 @@ func try(f fault, run int) (o outcome) {
 			o.problem = fmt.Sprint("cannot inject it: ", reason)
 		}
 	}()
+	created := time.Now()
 	c := newCluster(run)
 	defer c.stop()
 	if f.prepare != nil {
@@ -130,6 +108,7 @@ func try(f fault, run int) (o outcome) {
 	}
 	if !must(path.Match(expected, first)) {
 		o.problem = fmt.Sprintf("expected %q first, got %s", expected, output)
+		o.isDisturbed = isSlowdown(first) && wasOverloadedSince(created)
 	}
 	return o
 }
