@@ -124,6 +124,22 @@ impl Probes {
 mod tests {
     use super::*;
 
+    /// The cluster's commit index goes back if a quorum's disks lose committed entries. An idle member then never
+    /// applies the index of an earlier probe, and would stay unfit.
+    #[test]
+    fn no_probe_waits_for_an_index_beyond_a_later_one() {
+        let mut probes = Probes::default();
+        for (id, index) in [(1_u64, 20), (2, 15)] {
+            probes.sent(id, Duration::ZERO, Duration::ZERO);
+            probes.confirmed(&id.to_be_bytes(), index, Duration::ZERO, Duration::ZERO);
+        }
+        let later = Duration::from_secs(5);
+        probes.applied(14, later);
+        assert_eq!(probes.lag(later), later);
+        probes.applied(15, later);
+        assert_eq!(probes.lag(later), Duration::ZERO);
+    }
+
     #[test]
     fn jitter_outlasts_a_lucky_streak_but_not_its_leader() {
         let (mut probes, retransmission) = (Probes::default(), Duration::from_millis(400));

@@ -332,6 +332,35 @@ fn a_second_image_of_an_index_replaces_the_first_only_if_it_is_valid() {
     assert!(disk.read_file(&file.received(index)).expect("it exists") == bytes);
 }
 
+/// After a failed sync of the `snap` directory, every later one fails too. A member that kept running would refuse all
+/// snapshots, and stay behind for good.
+#[test]
+fn only_a_failed_sync_of_the_snap_directory_is_fatal() {
+    let mut leader = leader();
+    let (config, outgoing) = (learner_config(&leader), take(&mut leader));
+    let incoming = Incoming::new(outgoing.snapshot().clone());
+    let mut bytes = vec![0; outgoing.image_size() as usize];
+    outgoing.read_image(0, &mut bytes).expect("reads");
+    let mut fatal = Vec::new();
+    for call in 1.. {
+        let disk = SimDisk::new();
+        let _node = Node::open(&disk.dyn_disk(), &config, 1).expect("opens");
+        let file = file(&disk.dyn_disk(), &config);
+        let mut image =
+            wal::ReceivedDatabase::begin(&file.disk, config.snap_dir(), outgoing.index().0, 1).expect("begins");
+        image.write(&bytes).expect("writes");
+        let failing_call = disk.calls() + call;
+        disk.fault_at(failing_call, Fault::Errno(world::sim::EIO));
+        match incoming.accept(&file, image) {
+            Err(error) if error.is_fatal() => fatal.push(error.to_string()),
+            Ok(_) if disk.calls() < failing_call => break,
+            _ => {}
+        }
+    }
+    assert_eq!(fatal.len(), 1, "{fatal:?}");
+    assert!(fatal[0].contains("sync /data/member/snap failed"), "{fatal:?}");
+}
+
 #[test]
 fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
     let (mut leader, mut rng) = (leader(), SplitMix(3));

@@ -465,7 +465,17 @@ impl Cluster {
         Ok(bytes::Bytes::copy_from_slice(&rest[..rest.len().min(part.length as usize)]))
     }
 
+    /// Whether the `snap` directory holds a complete received database. The disk stays unchanged.
+    fn has_received_database(&self, host: usize) -> bool {
+        let (disk, config) = (copy(&self.hosts[host].disk).dyn_disk(), &self.hosts[host].config);
+        let found = uncounted(|| wal::snap::remove_databases_below(&disk, &config.snap_dir(), u64::MAX));
+        found.is_ok_and(|names| !names.is_empty())
+    }
+
     fn store(&mut self, host: usize, task: Task) -> Result<Event, Stop> {
+        if matches!(task, Task::BeginCopy { is_running: false, .. }) && self.has_received_database(host) {
+            self.reach("a repair found the database of an interrupted install");
+        }
         let (time, process) = (self.repair_time(), self.hosts[host].process.as_mut().expect("the process runs"));
         let (is_verification, is_install) = (task == Task::VerifyCopy, matches!(task, Task::InstallCopy(_)));
         let (mut event, is_copy_damaged) = (process.storage.run(task, time), process.is_copy_damaged);

@@ -1,11 +1,13 @@
 //! Tests the simulated cluster: the invariants hold, runs are deterministic, and injected bugs are caught.
 
+mod injected_bugs;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use member::bootstrap::{self, Config};
-use sim::cluster::{InjectedBug, Operations, Report, Settings, run};
+use sim::cluster::{Operations, Report, Settings, run};
 use sim::recovery::exemption;
 use world::recovery::RecoveryPath;
 use world::sim::{Fault, SimDisk};
@@ -219,40 +221,7 @@ fn damaged_members_repair_themselves() {
 
 #[test]
 fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
-    run_passing_seeds(800_156..800_157, &with_damage());
-}
-
-#[test]
-fn a_member_that_cannot_sync_its_snap_directory_exits() {
-    run_passing_seeds(800_537..800_538, &with_damage());
-}
-
-#[test]
-fn peers_that_have_just_restarted_do_not_hand_out_a_lost_id() {
-    run_passing_seeds(809_240..809_241, &with_damage());
-    run_passing_seeds(808_168..808_169, &with_damage());
-}
-
-#[test]
-fn a_member_is_fit_again_after_the_commit_index_has_gone_back() {
-    let settings = Settings {
-        gray: true,
-        ..Settings::default()
-    };
-    run_passing_seeds(704_977..704_978, &settings);
-}
-
-#[test]
-#[ignore = "long"]
-fn bugs_in_repair_are_caught() {
-    use InjectedBug::{ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum};
-    for bug in [ChecksumsIgnored, DamagedCopyAccepted, EmptiedMemberVotes, RepairWithoutQuorum] {
-        catch_with(bug, 500, with_damage());
-    }
-    use InjectedBug::{DonorUnchecked, RoomIgnored, StopsBeforeCopy, TokenIgnored};
-    for bug in [StopsBeforeCopy, RoomIgnored, DonorUnchecked, TokenIgnored] {
-        catch_with(bug, 500, with_damage());
-    }
+    holds_on_path(808, &with_damage(), "a repair found the database of an interrupted install");
 }
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
@@ -286,127 +255,6 @@ fn runs_are_deterministic() {
     let other = run(9, &settings).unwrap_or_else(|failure| panic!("{failure}"));
     let first = run(1, &settings).unwrap_or_else(|failure| panic!("{failure}"));
     assert_ne!(first.log_hash, other.log_hash);
-}
-
-/// Returns the failure text of the first seed that catches an injected bug. The same seed must pass without the bug.
-fn catch(bug: InjectedBug, max_seeds: u64, operations: Operations) -> String {
-    catch_with(bug, max_seeds, with_operations(3, operations))
-}
-
-fn catch_with(bug: InjectedBug, max_seeds: u64, baseline: Settings) -> String {
-    let baseline = without_fitness(baseline);
-    let settings = Settings {
-        planted: Some(bug),
-        ..baseline.clone()
-    };
-    let failure = (1..=max_seeds).find_map(|seed| run(seed, &settings).err());
-    let failure = failure.unwrap_or_else(|| panic!("{bug:?} is not found within {max_seeds} seeds"));
-    println!("{bug:?}: seed {}: {}", failure.options.seed, failure.what);
-    run_passing_seeds(failure.options.seed..failure.options.seed + 1, &baseline);
-    failure.what.clone()
-}
-
-#[test]
-fn ack_before_sync_is_caught() {
-    catch(InjectedBug::AckBeforeSync, 60, Operations::None);
-}
-
-#[test]
-#[ignore = "long"]
-fn double_apply_after_crash_is_caught() {
-    catch(InjectedBug::ApplyTwice, 60, Operations::None);
-}
-
-/// The corruption check also uses a read index, so a stale one can surface as a follower that is ahead of the leader.
-fn is_stale_read(failure: &str) -> bool {
-    failure.contains("not linearizable")
-        || failure.contains("violate real-time order")
-        || failure.contains("revision from follower")
-}
-
-#[test]
-#[ignore = "long"]
-fn read_from_deposed_leader_is_caught() {
-    let failure = catch(InjectedBug::ReadOfTheDeposed, 200, Operations::None);
-    assert!(is_stale_read(&failure), "{failure}");
-}
-
-#[test]
-#[ignore = "long"]
-fn read_from_removed_member_is_caught() {
-    let failure = catch(InjectedBug::ReadOfTheRemoved, 200, Operations::ChangeMembers);
-    assert!(is_stale_read(&failure), "{failure}");
-}
-
-#[test]
-#[ignore = "long"]
-fn read_that_ignores_early_commits_is_caught() {
-    let failure = catch(InjectedBug::ReadIgnoresEarlyCommits, 200, Operations::None);
-    assert!(is_stale_read(&failure), "{failure}");
-}
-
-#[test]
-#[ignore = "long"]
-fn lease_expiry_by_deposed_leader_is_caught() {
-    let failure = catch(InjectedBug::LeaseOfTheDeposed, 400, Operations::None);
-    assert!(failure.contains("lease"), "{failure}");
-}
-
-#[test]
-#[ignore = "long"]
-fn member_serving_lost_history_is_caught() {
-    catch(InjectedBug::LostHistory, 60, Operations::PutDisksBack);
-}
-
-#[test]
-#[ignore = "long"]
-fn bugs_in_shared_decisions_are_caught() {
-    use Operations::{ChangeMembers, None};
-    for (bug, operations, symptom) in [
-        (InjectedBug::ForwardFailureIsNotFound, None, "is reported as not found"),
-        (InjectedBug::CheckpointKept, None, "expired early"),
-        (InjectedBug::GuardsIgnoreLinks, ChangeMembers, "leaves no quorum"),
-        (InjectedBug::FirstClaimBelieved, None, "stops as removed"),
-        (InjectedBug::CompactionsConfused, None, "false CORRUPT alarm"),
-        (InjectedBug::CheckSkipsReadIndex, None, "false CORRUPT alarm"),
-        (InjectedBug::RetentionShort, None, "compacts to revision"),
-        (InjectedBug::DefragStopsEarly, None, "finishes a defragmentation"),
-        (InjectedBug::AnswerBeforeApplied, ChangeMembers, "still holds as pending"),
-        (InjectedBug::RetryWithoutFence, None, "is committed twice"),
-        (InjectedBug::RetryAcrossSnapshot, None, "is committed twice"),
-    ] {
-        let failure = catch(bug, 1_000, operations);
-        assert!(failure.contains(symptom), "{bug:?}: {failure}");
-    }
-    let failure = catch(InjectedBug::TimeoutIsRejection, 1_000, None);
-    assert!(
-        failure.contains("not linearizable") || failure.contains("no client wrote"),
-        "{failure}"
-    );
-    // The symptom varies: a rejected write takes effect, or the overload never ends.
-    catch(InjectedBug::ShedWriteSubmitted, 1_000, None);
-}
-
-#[test]
-#[ignore = "long"]
-fn local_read_by_former_sole_voter_is_caught() {
-    let failure = catch_with(InjectedBug::ReadsStayLocal, 2_000, with_operations(1, Operations::ChangeMembers));
-    assert!(is_stale_read(&failure), "{failure}");
-}
-
-#[test]
-#[ignore = "long"]
-fn bugs_that_lose_or_hide_data_are_caught() {
-    for (bug, symptom) in [
-        (InjectedBug::NotCanonical, "etcd would encode differently"),
-        (InjectedBug::OverwrittenEntriesReturn, "starts with overwritten entries"),
-        (InjectedBug::CompactionAnnouncedLate, "installs a snapshot, a watcher"),
-        (InjectedBug::LeasesRunFromElection, "before any client could renew"),
-        (InjectedBug::EmptyRevisionCompared, "false CORRUPT alarm"),
-    ] {
-        let failure = catch(bug, 3_000, Operations::None);
-        assert!(failure.contains(symptom), "{bug:?}: {failure}");
-    }
 }
 
 /// The only voter must not skip the read index while a learner, or a member that is being promoted, can be ahead of it.
