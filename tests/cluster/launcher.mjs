@@ -27,5 +27,10 @@ export async function createCluster(config) {
     if (response.error) throw new Error(`${op}: ${response.error}`);
     return response;
   }
-  return { ...(await request("create", config)), request, close: () => (child.stdin.end(), exited) };
+  async function close() {
+    child.stdin.end();
+    const [status] = await exited;
+    if (status !== 0) throw new Error(`the cluster command exited with status ${status}`);
+  }
+  return { ...(await request("create", config)), request, close };
 }

@@ -105,7 +105,10 @@ class Cluster:
             member.await_ready()
 
     def close(self) -> None:
+        """Raises if a member has crashed. The command has then printed its log."""
         self._process.communicate()
+        if self._process.returncode != 0:
+            raise HarnessError(f"the cluster command exited with status {self._process.returncode}")
 
     def __enter__(self) -> Self:
         return self

@@ -45,6 +45,7 @@ type Cluster struct {
 	ca           *tls.Certificate
 	mutex        sync.Mutex
 	cleanups     []func()
+	crashes      []string
 }
 
 // New creates a cluster with one member per binary, and starts none of them.
@@ -125,7 +126,7 @@ func (c *Cluster) Cleanup(cleanup func()) {
 	c.cleanups = append(c.cleanups, cleanup)
 }
 
-// Close kills all processes and releases the cluster's resources.
+// Close kills all processes and releases the cluster's resources. It then panics if one of them had crashed.
 func (c *Cluster) Close() {
 	c.mutex.Lock()
 	cleanups := c.cleanups
@@ -134,4 +135,7 @@ func (c *Cluster) Close() {
 	for _, cleanup := range slices.Backward(cleanups) {
 		cleanup()
 	}
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	Check(len(c.crashes) == 0, "%s", strings.Join(c.crashes, "\n"))
 }

@@ -53,9 +53,25 @@ func (c *Cluster) spawn(name string, env, command []string, wrapped bool) *Proce
 	go func() {
 		defer close(p.exited)
 		_ = p.command.Wait()
+		if p.hasCrashed() {
+			c.mutex.Lock()
+			defer c.mutex.Unlock()
+			c.crashes = append(c.crashes, fmt.Sprintf("%s crashed (%v); its log ends with:\n%s", name, p.command.ProcessState, p.logTail()))
+		}
 	}()
 	c.Cleanup(p.Kill)
 	return p
+}
+
+// hasCrashed reports whether a signal that no test sends has ended the process. A panic in Quorate ends with SIGABRT.
+func (p *Process) hasCrashed() bool {
+	status := p.command.ProcessState.Sys().(syscall.WaitStatus)
+	return status.Signaled() && slices.Contains([]syscall.Signal{syscall.SIGABRT, syscall.SIGSEGV, syscall.SIGBUS, syscall.SIGILL}, status.Signal())
+}
+
+func (p *Process) logTail() []byte {
+	log, _ := os.ReadFile(p.log)
+	return log[max(0, len(log)-4000):]
 }
 
 // PID identifies the program itself, not its wrapper.
@@ -116,8 +132,7 @@ func (p *Process) Thaw() { p.Signal(syscall.SIGCONT) }
 func (p *Process) Await(what string, condition func() bool) {
 	defer func() {
 		if failure := recover(); failure != nil {
-			log, _ := os.ReadFile(p.log)
-			panic(fmt.Sprintf("%v; its log ends with:\n%s", failure, log[max(0, len(log)-4000):]))
+			panic(fmt.Sprintf("%v; its log ends with:\n%s", failure, p.logTail()))
 		}
 	}()
 	Await(p.name+" "+what, func() bool {

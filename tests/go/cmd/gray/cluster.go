@@ -45,9 +45,16 @@ func (c *cluster) connect(members ...*harness.Member) *clientv3.Client {
 	return client
 }
 
-// metric returns the sum of the member's series that begin with the prefix.
+// metric returns the sum of the member's series that begin with the prefix. A missing series is an error, because a target of zero
+// would always be met. Only etcd may lack Quorate's own series.
 func metric(m *harness.Member, prefix string) (sum float64) {
-	text, _ := harness.Get(m.MetricsURL + "/metrics")
+	var text string
+	m.Await("serves metrics", func() (ok bool) {
+		text, ok = harness.Get(m.MetricsURL + "/metrics")
+		return ok
+	})
+	isOptional := strings.HasPrefix(prefix, "quorate_") && !strings.Contains(text, "\nquorate_")
+	check(isOptional || strings.Contains(text, "\n"+prefix), "%s has no metric %s", m.Name, prefix)
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, prefix) {
 			sum += must(strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64))
@@ -67,7 +74,8 @@ func (c *cluster) total(prefix string) (sum int) {
 func (c *cluster) leader() (leader int) {
 	await("a member leads", func() bool {
 		for index, m := range c.Members {
-			if leader = index; metric(m, "etcd_server_is_leader") == 1 {
+			text, _ := harness.Get(m.MetricsURL + "/metrics")
+			if leader = index; strings.Contains(text, "\netcd_server_is_leader 1\n") {
 				return true
 			}
 		}
