@@ -83,6 +83,11 @@ fn crate_dependencies_match_the_architecture_table() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// A file up to its inline test module. A test module in a file of its own is declared at the top, before the code.
+fn without_unit_tests(text: &str) -> &str {
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
+}
+
 /// The simulator runs the core in one thread from one seed, so the core must not use clocks, threads, sockets, files or
 /// runtimes.
 #[test]
@@ -114,7 +119,7 @@ fn core_crates_use_no_os_apis() {
                     continue;
                 }
                 let text = read(&path);
-                let code = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+                let code = without_unit_tests(&text);
                 for (number, line) in code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
                 {
                     for word in FORBIDDEN.iter().filter(|word| line.contains(**word)) {
@@ -162,8 +167,7 @@ fn assert_no_module_cycle(name: &str, user: &str, used: &str) {
         }
         // Links in comments and the imports of unit tests are no dependencies.
         let file = read(&path);
-        let code = file.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let mut text: String = code
+        let mut text: String = without_unit_tests(&file)
             .split_inclusive('\n')
             .filter(|line| !line.trim_start().starts_with("//"))
             .collect();

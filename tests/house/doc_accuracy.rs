@@ -83,6 +83,7 @@ fn documented_limits_match_the_source() {
         assert!(root().join(words[0]).exists(), "{} does not exist", words[0]);
         if let Some(name) = words.get(1) {
             let found = constant_value(&read(words[0]), name);
+            assert!(found.is_some(), "{name} is not a constant in {}", words[0]);
             assert_eq!(parse_amount(&limit[2..]), found, "{name} in {}", words[0]);
             checked += 1;
         }
