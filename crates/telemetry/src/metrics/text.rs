@@ -248,11 +248,9 @@ mod tests {
         let bytes = render(&one, Format::Protobuf);
         let mut want = vec![0u8];
         want.extend_from_slice(b"\x0a\x13etcd_mvcc_put_total");
-        want.extend_from_slice(b"\x12\x2bTotal number of puts seen by this member.\x18\x00\x22\x0b\x1a\x09\x09");
+        want.extend_from_slice(b"\x12\x29Total number of puts seen by this member.\x18\x00\x22\x0b\x1a\x09\x09");
         want.extend_from_slice(&3f64.to_le_bytes());
         want[0] = u8::try_from(want.len() - 1).unwrap();
-        assert_eq!(bytes.len(), want.len());
-        assert_eq!(&bytes[..22], &want[..22]);
-        assert_eq!(&bytes[bytes.len() - 13..], &want[want.len() - 13..]);
+        assert_eq!(bytes, want);
     }
 }
