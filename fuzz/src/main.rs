@@ -1,31 +1,59 @@
 //! A mutation fuzzer for every parser of external input.
 //!
-//! Run `cargo run -p fuzz -- TARGET [--iterations N] [--seconds S] [--seed N] [--from N]`. The target `all` runs every
-//! target, and `list` prints their names.
+//! Run `cargo run -p fuzz -- TARGET... [--iterations N] [--seconds S] [--seed N] [--from N]`. The target `all` runs
+//! every target, and `list` prints their names.
 //!
-//! It works with the pinned stable toolchain, so it is not coverage-guided. Instead, targets know their formats, and
-//! repair checksums so that mutations reach the code after them. The seed and the iteration alone determine an input.
+//! Targets know their formats, and repair checksums so that mutations reach the code after them. The seed and the
+//! iteration alone determine an input, unless `fuzz/guided` builds and runs the fuzzer with coverage guidance.
+//!
 //! Each target runs in a supervised child process. A panic, an abort, excessive memory use or a hang is a failure,
 //! which is printed with the command that reproduces it.
 
+mod bounds;
 mod corpus;
+mod coverage;
+mod input;
 mod mutate;
+mod protobuf;
+mod search;
 mod targets;
 mod worker;
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
+use crate::input::Input;
+
 /// The iterations to run. A worker is given only one limit: `iterations` if it is set, otherwise `time`.
 #[derive(Clone, Debug)]
 struct Plan {
+    mode: Mode,
     seed: u64,
     from: u64,
     iterations: u64,
     time: Duration,
+}
+
+/// Where the inputs come from.
+#[derive(Clone, Debug)]
+enum Mode {
+    Random,
+    /// `--guided`: from earlier inputs that reached new code.
+    Guided,
+    /// `--baseline`: random, but with the edges counted, to show what the guidance adds.
+    Baseline,
+    /// `--replay INPUT`: the input with which one of those two has failed.
+    Replay(Input),
+}
+
+struct Arguments {
+    names: Vec<String>,
+    plan: Plan,
+    /// Only a worker process is given one.
+    progress: Option<PathBuf>,
 }
 
 /// An iteration that takes longer counts as a hang. The limit allows for a busy host.
@@ -35,21 +63,24 @@ const ITERATION_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_MEMORY_BYTES: u64 = 4 << 30;
 
 fn main() -> anyhow::Result<ExitCode> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (name, plan, progress) = parse(&arguments)?;
+    let Arguments { names, plan, progress } = parse(std::env::args().skip(1))?;
     if let Some(progress) = progress {
-        worker::run(targets::find(&name)?, &plan, Path::new(&progress))?;
+        worker::run(targets::find(&names[0])?, &plan, &progress)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if name == "list" {
+    if names == ["list"] {
         targets::ALL
             .iter()
-            .for_each(|target| println!("{:14} {}", target.name, target.about));
+            .for_each(|target| println!("{:15} {}", target.name, target.about));
         return Ok(ExitCode::SUCCESS);
     }
-    let chosen = match name.as_str() {
-        "all" => targets::ALL.iter().collect(),
-        name => vec![targets::find(name)?],
+    if matches!(plan.mode, Mode::Guided | Mode::Baseline) {
+        coverage::Coverage::new()?;
+    }
+    let chosen: Vec<_> = if names == ["all"] {
+        targets::ALL.iter().collect()
+    } else {
+        names.iter().map(|name| targets::find(name)).collect::<Result<_, _>>()?
     };
     let mut failures = 0;
     for target in chosen {
@@ -62,16 +93,15 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the target's name, the plan, and the progress file, which only a worker process is given.
-fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)> {
+fn parse(mut remaining: impl Iterator<Item = String>) -> anyhow::Result<Arguments> {
     let mut plan = Plan {
+        mode: Mode::Random,
         seed: 1,
         from: 0,
         iterations: u64::MAX,
         time: Duration::from_secs(60),
     };
-    let (mut name, mut progress) = (None, None);
-    let mut remaining = arguments.iter();
+    let (mut names, mut progress) = (Vec::new(), None);
     while let Some(argument) = remaining.next() {
         let mut value = || remaining.next().with_context(|| format!("{argument} needs a value"));
         match argument.as_str() {
@@ -82,12 +112,24 @@ fn parse(arguments: &[String]) -> anyhow::Result<(String, Plan, Option<String>)>
                 plan.time = Duration::MAX;
             }
             "--seconds" => plan.time = Duration::from_secs(value()?.parse()?),
-            "--progress" => progress = Some(value()?.clone()),
-            other if !other.starts_with('-') && name.is_none() => name = Some(other.to_owned()),
+            "--guided" => plan.mode = Mode::Guided,
+            "--baseline" => plan.mode = Mode::Baseline,
+            "--replay" => {
+                plan.mode = Mode::Replay(serde_json::from_str(&value()?).context("--replay needs a printed input")?);
+                plan.iterations = 1;
+            }
+            "--progress" => progress = Some(value()?.into()),
+            other if !other.starts_with('-') => names.push(other.to_owned()),
             other => bail!("unexpected argument: {other}"),
         }
     }
-    Ok((name.context("no target given; run `fuzz list` to see the targets")?, plan, progress))
+    if names.is_empty() {
+        match plan.mode {
+            Mode::Guided | Mode::Baseline => names.push("all".to_owned()),
+            Mode::Random | Mode::Replay(_) => bail!("no target given; run `fuzz list` to see the targets"),
+        }
+    }
+    Ok(Arguments { names, plan, progress })
 }
 
 /// Runs a target in a child process, and returns whether it passed.
@@ -100,6 +142,12 @@ fn supervise(name: &str, plan: &Plan) -> anyhow::Result<bool> {
     } else {
         command.args(["--seconds", &plan.time.as_secs().to_string()]);
     }
+    match &plan.mode {
+        Mode::Random => &mut command,
+        Mode::Guided => command.arg("--guided"),
+        Mode::Baseline => command.arg("--baseline"),
+        Mode::Replay(input) => command.args(["--replay", &input.to_json()]),
+    };
     let started = Instant::now();
     let mut worker = command
         .arg("--progress")
@@ -128,17 +176,19 @@ fn supervise(name: &str, plan: &Plan) -> anyhow::Result<bool> {
         std::thread::sleep(Duration::from_millis(20));
     };
     let at = worker::iteration(progress.path()).unwrap_or(plan.from);
+    let note = worker::note(progress.path());
     match failure {
-        None => println!(
-            "{name:14} {} iterations in {:.1} s",
-            at + 1 - plan.from,
-            started.elapsed().as_secs_f64()
-        ),
-        Some(reason) => println!(
-            "{name:14} FOUND at iteration {at}: {reason}\n    cargo run -p fuzz -- {name} --seed {} --from {at} \
-             --iterations 1",
-            plan.seed
-        ),
+        None => {
+            let (iterations, seconds) = (at + 1 - plan.from, started.elapsed().as_secs_f64());
+            println!("{name:15} {iterations} iterations in {seconds:.1} s{note}");
+        }
+        Some(reason) => {
+            let arguments = match plan.mode {
+                Mode::Random => format!("--seed {} --from {at} --iterations 1", plan.seed),
+                _ => format!("--replay '{note}'"),
+            };
+            println!("{name:15} FOUND at iteration {at}: {reason}\n    cargo run -p fuzz -- {name} {arguments}");
+        }
     }
     Ok(worker.wait()?.success())
 }

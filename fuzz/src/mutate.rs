@@ -1,10 +1,20 @@
 //! Random choices and byte mutations.
 
+use std::ops::Range;
+
 use world::Rng;
 use world::os::SplitMix;
 
-/// The source of randomness for one iteration.
-pub struct FuzzRng<'a>(&'a mut SplitMix);
+use crate::input::{Input, Shape};
+
+/// The source of randomness for one iteration. It plays back an [`Input`].
+pub struct FuzzRng<'a> {
+    input: &'a Input,
+    random: SplitMix,
+    shape: Shape,
+    /// An added edit has random numbers of its own, so that it does not shift the choices after it.
+    is_in_added_edit: bool,
+}
 
 /// Values that commonly expose overflows and off-by-one errors.
 const BOUNDARY_VALUES: [u64; 12] = [
@@ -22,13 +32,92 @@ const BOUNDARY_VALUES: [u64; 12] = [
     u64::MAX,
 ];
 
+/// The longest run of matching bytes that includes the one at `at`.
+fn run_around(text: &[u8], at: usize, matches: fn(&u8) -> bool) -> Range<usize> {
+    let before = text[..at].iter().rev().take_while(|byte| matches(byte)).count();
+    let after = text[at..].iter().take_while(|byte| matches(byte)).count();
+    at - before..at + after
+}
+
 impl<'a> FuzzRng<'a> {
-    pub fn new(seed: &'a mut SplitMix) -> FuzzRng<'a> {
-        FuzzRng(seed)
+    pub fn new(input: &'a Input) -> FuzzRng<'a> {
+        FuzzRng {
+            input,
+            random: SplitMix(input.seed),
+            shape: Shape::default(),
+            is_in_added_edit: false,
+        }
+    }
+
+    /// How much of its input the target has used so far.
+    pub fn shape(&self) -> Shape {
+        self.shape
     }
 
     pub fn next_u64(&mut self) -> u64 {
-        self.0.next_u64()
+        let drawn = self.random.next_u64();
+        if self.is_in_added_edit {
+            return drawn;
+        }
+        let position = self.shape.choices;
+        self.shape.choices += 1;
+        self.input.choices.get(&position).copied().unwrap_or(drawn)
+    }
+
+    /// Calls `edit` this many times, and once more for each edit that the guided search has added here. Targets make
+    /// their mutations through it, so that the search can stack them, or leave them out to run an intact seed.
+    pub fn repeat(&mut self, times: usize, mut edit: impl FnMut(&mut Self)) {
+        if self.is_in_added_edit {
+            return (0..times).for_each(|_| edit(self));
+        }
+        let (input, site) = (self.input, self.shape.sites);
+        self.shape.sites += 1;
+        if input.has_random_edits {
+            (0..times).for_each(|_| edit(self));
+        }
+        for added in input.edits.iter().filter(|added| added.site == site) {
+            let outer = std::mem::replace(&mut self.random, SplitMix(added.seed));
+            self.is_in_added_edit = true;
+            edit(self);
+            self.is_in_added_edit = false;
+            self.random = outer;
+        }
+    }
+
+    /// As [`FuzzRng::repeat`], one to three times.
+    pub fn edit(&mut self, edit: impl FnMut(&mut Self)) {
+        let times = *self.pick(&[1, 1, 2, 3]);
+        self.repeat(times, edit);
+    }
+
+    /// A number next to `number`, or one that commonly exposes an overflow.
+    pub fn near_or_boundary(&mut self, number: u64) -> u64 {
+        let base = match self.below(3) {
+            0 => number,
+            1 => u64::MAX,
+            _ => *self.pick(&BOUNDARY_VALUES),
+        };
+        base.wrapping_add_signed(*self.pick(&[-1, 0, 0, 1]))
+    }
+
+    /// Changes one number in a text, or sometimes any bytes. A run of 16 digits is taken to be hexadecimal.
+    pub fn edit_text(&mut self, text: &mut Vec<u8>, dictionary: &[&[u8]]) {
+        let starts_number =
+            |at: &usize| text[*at].is_ascii_digit() && !text[..*at].last().is_some_and(u8::is_ascii_digit);
+        let starts: Vec<usize> = (0..text.len()).filter(starts_number).collect();
+        if starts.is_empty() || self.one_in(3) {
+            return self.mutate_once(text, dictionary);
+        }
+        let start = *self.pick(&starts);
+        let mut run = run_around(text, start, u8::is_ascii_hexdigit);
+        let is_hex = run.len() == 16;
+        if !is_hex {
+            run = run_around(text, start, u8::is_ascii_digit);
+        }
+        let old = u64::from_str_radix(&String::from_utf8_lossy(&text[run.clone()]), if is_hex { 16 } else { 10 });
+        let new = self.near_or_boundary(old.unwrap_or(0));
+        let new = if is_hex { format!("{new:016x}") } else { new.to_string() };
+        text.splice(run, new.into_bytes());
     }
 
     /// A number in `0..n`, or 0 if `n` is 0.
@@ -53,12 +142,10 @@ impl<'a> FuzzRng<'a> {
     pub fn mutate(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let max_mutations = *self.pick(&[1, 3, 8]);
         let times = 1 + self.below(max_mutations);
-        for _ in 0..times {
-            self.mutate_once(bytes, dictionary);
-        }
+        self.repeat(times, |rng| rng.mutate_once(bytes, dictionary));
     }
 
-    fn mutate_once(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
+    pub fn mutate_once(&mut self, bytes: &mut Vec<u8>, dictionary: &[&[u8]]) {
         let at = self.below(bytes.len() + 1);
         let max_len = *self.pick(&[1, 4, 16, 200]);
         let end = (at + 1 + self.below(max_len)).min(bytes.len());
@@ -103,8 +190,10 @@ impl<'a> FuzzRng<'a> {
         if self.one_in(8) {
             let other = self.pick(seeds);
             let (cut, from) = (self.below(bytes.len() + 1), self.below(other.len() + 1));
-            bytes.truncate(cut);
-            bytes.extend_from_slice(&other[from..]);
+            if self.input.has_random_edits {
+                bytes.truncate(cut);
+                bytes.extend_from_slice(&other[from..]);
+            }
         }
         self.mutate(&mut bytes, dictionary);
         bytes

@@ -7,13 +7,9 @@ use member::bootstrap::Config;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
-use super::Iteration;
+use super::{Iteration, node};
 use crate::corpus;
 use crate::mutate::FuzzRng;
-
-#[path = "../../../crates/member/tests/it/node.rs"]
-#[allow(dead_code)] // The member's own tests use the rest.
-mod node;
 
 const PATH: &str = "/data/member/snap/db";
 
@@ -53,7 +49,8 @@ pub fn fix_meta_checksums(bytes: &mut [u8], page_size: usize) {
 /// Mutates some pages, mostly in their headers and first elements, which hold the page IDs and offsets.
 pub fn mutate_pages(bytes: &mut [u8], page_size: usize, rng: &mut FuzzRng<'_>) {
     let pages = bytes.len() / page_size;
-    for _ in 0..=rng.below(5) {
+    let times = 1 + rng.below(5);
+    rng.repeat(times, |rng| {
         let page = rng.below(pages) * page_size;
         let span = if rng.one_in(4) { page_size } else { 96 };
         let at = page + rng.below(span);
@@ -71,7 +68,7 @@ pub fn mutate_pages(bytes: &mut [u8], page_size: usize, rng: &mut FuzzRng<'_>) {
                 bytes[page..page + 8].copy_from_slice(&((page / page_size) as u64).to_le_bytes());
             }
         }
-    }
+    });
 }
 
 fn write(db: &Db, rng: &mut FuzzRng<'_>) {
@@ -173,7 +170,8 @@ fn mutate_values(disk: &DynDisk, rng: &mut FuzzRng<'_>) {
     let chosen: Vec<_> = pairs.iter().filter(|(bucket, _, _)| *bucket == name).collect();
     let mut tx = db.begin_write();
     let Ok(bucket) = tx.create_bucket_if_missing(&[name]) else { return };
-    for _ in 0..=rng.below(3) {
+    let times = 1 + rng.below(3);
+    rng.repeat(times, |rng| {
         let (mut key, mut value) = match chosen.get(rng.below(chosen.len())) {
             Some((_, key, value)) => (key.clone(), value.clone()),
             None => (rng.bytes(8), rng.bytes(20)),
@@ -189,7 +187,7 @@ fn mutate_values(disk: &DynDisk, rng: &mut FuzzRng<'_>) {
                 let _ = tx.put(bucket, &key, &value);
             }
         }
-    }
+    });
     if rng.one_in(20) {
         let _ = tx.delete_bucket(&[*rng.pick(&BUCKETS)]);
     }

@@ -1,12 +1,22 @@
 //! The fuzz targets. Each covers a parser whose input can be corrupt or malicious.
 
+mod backups;
 mod certificates;
+mod checksums;
 mod database;
 mod diagnostics;
 mod json;
+mod lifecycle;
+#[path = "../../../crates/member/tests/it/node.rs"]
+#[allow(dead_code)] // The member's own tests use the rest.
+mod node;
+mod parts;
+mod reports;
+mod sample;
 mod snapshot;
 mod texts;
 mod transport;
+mod uploader;
 mod wal_files;
 
 use anyhow::Context;
@@ -118,6 +128,46 @@ pub const ALL: &[Target] = &[
         name: "quotas",
         about: "prefix quota settings",
         prepare: texts::quotas,
+    },
+    Target {
+        name: "backup-segments",
+        about: "backup segments of both formats, with and without valid checksums and names",
+        prepare: backups::segments,
+    },
+    Target {
+        name: "backup-names",
+        about: "listings of a backup's objects, in both formats",
+        prepare: backups::names,
+    },
+    Target {
+        name: "backup-uploader",
+        about: "the names in a backup's target, as a running member lists them",
+        prepare: uploader::listings,
+    },
+    Target {
+        name: "checksums",
+        about: "checksum files of both versions, and member startup",
+        prepare: checksums::files,
+    },
+    Target {
+        name: "snapshot-parts",
+        about: "snapshots in parts, from the requests to the verified database",
+        prepare: parts::transfers,
+    },
+    Target {
+        name: "join",
+        about: "status and join messages, and the decisions of the applicant and the leader",
+        prepare: lifecycle::joins,
+    },
+    Target {
+        name: "repair",
+        about: "status messages, offers and their parts, and the decisions of a damaged member",
+        prepare: lifecycle::repairs,
+    },
+    Target {
+        name: "reports",
+        about: "status reports between three members",
+        prepare: reports::cluster,
     },
 ];
 

@@ -127,7 +127,8 @@ fn message(rng: &mut FuzzRng<'_>) -> Vec<u8> {
 /// A sequence of mostly valid frames.
 fn frames(rng: &mut FuzzRng<'_>, headers: fn(&mut FuzzRng<'_>) -> Vec<u8>) -> Vec<u8> {
     let mut out = Vec::new();
-    for _ in 0..1 + rng.below(12) {
+    let times = 1 + rng.below(12);
+    rng.repeat(times, |rng| {
         let stream = [1, 1, 1, 3, 3, 5, 7, 0, 2][rng.below(9)];
         let flags = if rng.one_in(5) {
             rng.next_u64() as u8
@@ -152,7 +153,7 @@ fn frames(rng: &mut FuzzRng<'_>, headers: fn(&mut FuzzRng<'_>) -> Vec<u8>) -> Ve
             }
         };
         out.extend(frame(kind, flags, stream, &payload));
-    }
+    });
     if rng.one_in(3) {
         rng.mutate(&mut out, &[]);
     }

@@ -151,7 +151,11 @@ pub fn records() -> Iteration {
         let max_records = rng.below(30);
         let mut raw_records: Vec<RawRecord> =
             all.iter().take(4).chain(all.iter().skip(from).take(max_records)).cloned().collect();
-        for _ in 0..=rng.below(4) {
+        let times = 1 + rng.below(4);
+        rng.repeat(times, |rng| {
+            if raw_records.is_empty() {
+                return;
+            }
             let at = rng.below(raw_records.len());
             let from = rng.below(raw_records.len());
             match rng.below(6) {
@@ -165,10 +169,7 @@ pub fn records() -> Iteration {
                     raw_records[at].data = (!data.is_empty() || rng.one_in(2)).then(|| data.into());
                 }
             }
-            if raw_records.is_empty() {
-                break;
-            }
-        }
+        });
         read(&[join_records(&raw_records)]);
     })
 }
