@@ -106,7 +106,7 @@ impl Injection<'_> {
             _ => corrupt(&path, at, &mut self.rng)?,
         };
         // Otherwise a power loss would undo the damage, or a part of it.
-        testkit::sandbox::command("sync", &["--file-system", &data.display().to_string()])?;
+        sync(&data)?;
         Ok(format!("{what} at {at}; killed: {is_killed}"))
     }
 
@@ -146,6 +146,10 @@ impl Injection<'_> {
     }
 }
 
+fn sync(data: &Path) -> anyhow::Result<()> {
+    testkit::sandbox::command("sync", &["--file-system", &data.display().to_string()])
+}
+
 fn await_healing(site: &Site, host: u8, since: Time, claim: &mut Claim) -> anyhow::Result<()> {
     let mut scrubs = Scrubs::default();
     let mut helped_at = since;
@@ -168,10 +172,7 @@ fn await_healing(site: &Site, host: u8, since: Time, claim: &mut Claim) -> anyho
     // Two repairs in a day would need an operator.
     let host = site.host(host);
     allow_next_repair(&host.data()).context("removing the damaged files")?;
-    Ok(testkit::sandbox::command(
-        "sync",
-        &["--file-system", &host.data().display().to_string()],
-    )?)
+    sync(&host.data())
 }
 
 /// Takes the manual's step if the member has given one of the reasons for which it needs an operator.

@@ -229,9 +229,6 @@ impl<'a> Injection<'a> {
     fn starve(&self) -> anyhow::Result<()> {
         let parts = [Part::Process, Part::Space, Part::Checksums];
         let is_follower = |host| Some(host) != self.site.leader();
-        let Some(_only_one) = self.site.try_claim(self.site.rehearsal_host(), &[Part::Space]) else {
-            return Ok(());
-        };
         let Some((host, mut claim)) = self.claim_target(&parts, is_follower) else {
             return Ok(());
         };

@@ -187,11 +187,15 @@ impl Host {
             }
             None => arguments.push(format!("--initial-cluster={}", initial_cluster(roster.iter().copied()))),
         }
-        if self.release != Release::Etcd {
-            arguments.push(format!("--auto-join={}", self.printed_cluster.is_none()));
-            arguments.push(format!("--backup-to={}", backup_url(&self.dir)));
-            arguments.extend(["--backup-interval=1m", "--backup-keep=4m", "--scrub-interval=3s"].map(String::from));
-        }
+        // etcd and earlier releases ignore the variables that they do not know.
+        let variables = [
+            ("ETCD_AUTO_JOIN", self.printed_cluster.is_none().to_string()),
+            ("ETCD_SCRUB_INTERVAL", String::from("3s")),
+            ("ETCD_BACKUP_TO", backup_url(&self.dir)),
+            ("ETCD_BACKUP_INTERVAL", String::from("1m")),
+            ("ETCD_BACKUP_KEEP", String::from("4m")),
+        ];
+        spec.environment.extend(variables.map(|(name, value)| (name.to_owned(), value)));
         spec
     }
 }

@@ -109,6 +109,8 @@ pub enum Event {
     Replaced,
     Joins,
     ReceivesSnapshot,
+    /// It has had too many WAL segments for two purges in a row, and has deleted none.
+    KeepsWal,
     Waits(String),
     /// Its cluster has removed it.
     Removed,

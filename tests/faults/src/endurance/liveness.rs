@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::journal::{Effect, Journal, Span, Time};
+use super::journal::{Effect, Event, Journal, Span, Time};
 
 pub const MAX_PAUSE: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -53,6 +53,8 @@ pub fn majorities(journal: &Journal, at: Time) -> Vec<Vec<u8>> {
     let quorum = roster.len() / 2 + 1;
     let spoils = |span: &&Span, hosts: &[u8]| match span.effect {
         Effect::Links => span.links.iter().any(|(from, to)| hosts.contains(from) && hosts.contains(to)),
+        // The others can lead and serve with its vote.
+        Effect::DatabaseDamage if votes_in_quarantine(journal, span, at) => false,
         _ => span.impairs() && span.hosts.iter().any(|host| hosts.contains(host)),
     };
     let subset = |bits: u32| -> Vec<u8> {
@@ -63,6 +65,19 @@ pub fn majorities(journal: &Journal, at: Time) -> Vec<Vec<u8>> {
         .map(subset)
         .filter(|hosts| hosts.len() == quorum && !spans.iter().any(|span| spoils(span, hosts)))
         .collect()
+}
+
+/// Whether the member with this damage has found it while it runs, and has not announced a stop since.
+fn votes_in_quarantine(journal: &Journal, damage: &Span, at: Time) -> bool {
+    let own = journal
+        .observed_since(damage.from)
+        .filter(|seen| seen.at <= at && damage.touches(seen.host));
+    let is_voting = own.rev().find_map(|seen| match seen.event {
+        Event::Quarantined { .. } => Some(true),
+        Event::Started | Event::Exited { .. } | Event::StopsForRepair => Some(false),
+        _ => None,
+    });
+    is_voting == Some(true)
 }
 
 /// etcd keeps its leadership while it half works, and the previous release is not under test.
@@ -114,6 +129,20 @@ mod tests {
     fn each_majority_gets_its_own_time() {
         let down = |host| Span::new(Effect::Down, &[host]);
         assert_eq!(pause(&Journal::of_cluster(3).with(down(1), 10..25).with(down(2), 25..40)), 15);
+    }
+
+    #[test]
+    fn a_quarantined_member_counts_until_it_stops() {
+        let quarantined = Event::Quarantined {
+            evidence: String::new(),
+            detail: String::new(),
+        };
+        let journal = Journal::of_cluster(3)
+            .with(Span::new(Effect::DatabaseDamage, &[2]), 0..60)
+            .with(Span::new(Effect::Frozen, &[3]), 10..40)
+            .seeing(5, 2, quarantined);
+        assert_eq!(pause(&journal), 30);
+        assert_eq!(pause(&journal.seeing(14, 2, Event::StopsForRepair)), 4);
     }
 
     #[test]

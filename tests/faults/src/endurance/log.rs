@@ -43,7 +43,7 @@ impl LogReader {
 }
 
 fn parse(host: u8, line: &str) -> Option<(u8, Event)> {
-    if line.contains("panicked at") || line.starts_with("{\"level\":\"panic\"") {
+    if line.contains("panicked at") {
         return Some((host, Event::Panicked(line.to_owned())));
     }
     let fields: Value = serde_json::from_str(line).ok()?;
@@ -74,6 +74,7 @@ fn parse(host: u8, line: &str) -> Option<(u8, Event)> {
         | "waiting to be promoted"
         | "waiting to repair this member"
         | "this member cannot repair itself" => Event::Waits(text("reason")),
+        "the member has been permanently removed from the cluster" => Event::Removed,
         message if message.starts_with("this member was removed from the cluster") => Event::Removed,
         _ => return None,
     };
@@ -95,7 +96,7 @@ mod tests {
         let parser = include_str!("log.rs").split("let event = match").nth(1).unwrap();
         let parser = parser.split("_ => return None").next().unwrap();
         let messages: Vec<&str> = parser.split('"').skip(1).step_by(2).filter(|text| text.contains(' ')).collect();
-        assert_eq!(messages.len(), 19);
+        assert_eq!(messages.len(), 20);
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates");
         for message in messages {
             let mut grep = std::process::Command::new("grep");

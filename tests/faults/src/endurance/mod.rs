@@ -89,6 +89,7 @@ fn run_leg(options: &Options, dir: &Path) -> anyhow::Result<ExitCode> {
         scope.spawn(|| site.supervise());
         for host in site.all_hosts() {
             scope.spawn(move || site.follow_leadership(host));
+            scope.spawn(move || resources::follow_purges(site, host));
         }
         let result = run_windows(site, &mut progress, is_new);
         site.shut_down();

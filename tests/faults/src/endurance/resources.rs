@@ -1,10 +1,13 @@
 //! Checks that the members' memory, threads, descriptors and disk use return to a flat level after each window.
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
 use super::host::MAX_WALS;
+use super::journal::Event;
+use super::restraint::MAX_PURGE_TIME;
 use super::site::Site;
 use crate::damage::wal_segments;
 
@@ -71,6 +74,26 @@ impl Usage {
             ensure!(is_flat, "members use up to {now}, and at first used {first}");
             Ok(now)
         })
+    }
+}
+
+/// Records each time that a process keeps surplus WAL segments for too long, until the run ends.
+pub fn follow_purges(site: &Site, number: u8) {
+    let mut oldest = None;
+    let mut since = site.now();
+    while !site.is_aborted() {
+        let host = site.host(number);
+        let segments = wal_segments(&host.data()).unwrap_or_default();
+        let found = host.pid().zip(segments.first().cloned());
+        drop(host);
+        if found.is_none() || found != oldest || segments.len() <= MAX_WALS {
+            since = site.now();
+        } else if site.now() > since + MAX_PURGE_TIME {
+            site.observe(number, Event::KeepsWal);
+            since = site.now();
+        }
+        oldest = found;
+        site.sleep(Duration::from_secs(1));
     }
 }
 

@@ -11,6 +11,8 @@ const AFTERMATH: Duration = Duration::from_secs(20);
 const MAX_INSTALL_TIME: Duration = Duration::from_secs(10);
 /// A transfer from a former leader can still arrive, and so a member can need a second one.
 const MAX_SNAPSHOTS: usize = 2;
+/// Members purge every 30 s.
+pub const MAX_PURGE_TIME: Duration = Duration::from_secs(65);
 
 const DISK_FAULTS: [Effect; 3] = [Effect::SlowDisk, Effect::Frozen, Effect::MachineStall];
 const DAMAGE: [Effect; 3] = [Effect::DatabaseDamage, Effect::WalDamage, Effect::ChecksumDamage];
@@ -56,6 +58,7 @@ impl Context<'_> {
             Event::Damaged(_) | Event::Repaired => (self.has(&DAMAGE), "without damage"),
             Event::StopsForRepair => (self.has_installed_promptly(), "and stayed out of its quorum for too long"),
             Event::ReceivesSnapshot => (self.undisturbed_snapshots() <= MAX_SNAPSHOTS, "again, without a new fault"),
+            Event::KeepsWal => (self.may_keep_wal(), "although no member or backup waits for it"),
             Event::Replaced => (self.has(&[Effect::WalDamage, Effect::NoData]), "although it had its WAL"),
             Event::Removed => (self.has(&[Effect::Leaving, Effect::NoData]), "although it belongs to the cluster"),
             Event::Unfit { cause } | Event::Transfers { cause } => (self.explains(cause), "without such a fault"),
@@ -118,6 +121,15 @@ impl Context<'_> {
         in_this_term
             .filter(|seen| seen.host == host && seen.event == Event::ReceivesSnapshot)
             .count()
+    }
+
+    /// A slow link or disk can prolong a snapshot or a backup. A receiver without room is no reason.
+    fn may_keep_wal(&self) -> bool {
+        let from = self.seen.at.saturating_sub(MAX_PURGE_TIME);
+        let delays = |span: &&Span| span.effect == Effect::Links || DISK_FAULTS.contains(&span.effect);
+        let delayed = self.journal.spans_between(from, self.seen.at).filter(delays);
+        let delay: Duration = delayed.map(|span| span.until.min(self.seen.at) - span.from.max(from)).sum();
+        delay > MAX_PURGE_TIME / 2 || self.has(&DAMAGE) || self.has(&[Effect::NoSpace])
     }
 
     /// Installing a copy needs no other member, so only a fault of this host may delay it.

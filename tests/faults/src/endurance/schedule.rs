@@ -52,7 +52,12 @@ pub enum Kind {
     SwapForPrevious,
 }
 
-/// Each fault's name, and its weight among the faults of a window.
+/// One window in this many is calm. Only there does a leader last long enough to show what it accumulates.
+const CALM_PERIOD: u64 = 4;
+/// How many times rarer faults and procedures are in a calm window.
+const CALM_FACTOR: f64 = 8.0;
+
+/// Each fault's name, and its weight among the faults of a window. `starved-member` fills a calm window instead.
 const FAULTS: [(Kind, &str, u64); 27] = [
     (Kind::Kill, "kill", 8),
     (Kind::Term, "term", 4),
@@ -73,7 +78,7 @@ const FAULTS: [(Kind, &str, u64); 27] = [
     (Kind::SlowDisk, "slow-disk", 4),
     (Kind::HungDisk, "hung-disk", 4),
     (Kind::FullDisk, "full-disk", 3),
-    (Kind::StarvedMember, "starved-member", 1),
+    (Kind::StarvedMember, "starved-member", 0),
     (Kind::CorruptDatabase, "corrupt-database", 6),
     (Kind::CorruptWal, "corrupt-wal", 2),
     (Kind::CorruptChecksums, "corrupt-checksums", 1),
@@ -154,25 +159,39 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
         .filter(|kind| *kind == Kind::Compact || rng.percent(percent))
         .collect();
     let total_weight: u64 = chosen.iter().filter(|kind| kind.is_fault()).map(|kind| kind.row().2).sum();
-    let faults_per_minute = rng.between(10, 26);
+    let faults_per_minute = rng.between(14, 30);
+    let is_calm = window.is_multiple_of(CALM_PERIOD);
     let mut steps = Vec::new();
-    for kind in chosen {
-        let mean_seconds = if kind.is_fault() {
+    if is_calm && kinds.contains(&Kind::StarvedMember) {
+        steps.push(Step {
+            at: Duration::ZERO,
+            kind: Kind::StarvedMember,
+            duration: length,
+            aim: Aim::Any,
+            seed: rng.next_u64(),
+        });
+    }
+    for kind in chosen.into_iter().filter(|kind| *kind != Kind::StarvedMember) {
+        let mut mean_seconds = if kind.is_fault() {
             60.0 * total_weight as f64 / (kind.row().2 * faults_per_minute) as f64
         } else {
             kind.row().2 as f64
         };
+        if is_calm && kind != Kind::Compact {
+            mean_seconds *= CALM_FACTOR;
+        }
         let mut at = Duration::ZERO;
         loop {
             at += Duration::from_secs_f64(-mean_seconds * fraction(&mut rng).ln());
             if at >= length {
                 break;
             }
+            let aim = rng.pick(&[Aim::Any, Aim::Any, Aim::Any, Aim::Leader, Aim::Leader, Aim::Busy, Aim::Source]);
             steps.push(Step {
                 at,
                 kind,
-                duration: duration(kind, &mut rng).min(length - at + Duration::from_secs(1)),
-                aim: rng.pick(&[Aim::Any, Aim::Any, Aim::Any, Aim::Leader, Aim::Leader, Aim::Busy, Aim::Source]),
+                duration: duration(kind, aim, &mut rng).min(length - at + Duration::from_secs(1)),
+                aim,
                 seed: rng.next_u64(),
             });
         }
@@ -187,10 +206,12 @@ fn fraction(rng: &mut SimRng) -> f64 {
 }
 
 /// Most faults are short. Otherwise the cluster would have a majority too rarely for the liveness check.
-fn duration(kind: Kind, rng: &mut SimRng) -> Duration {
+fn duration(kind: Kind, aim: Aim, rng: &mut SimRng) -> Duration {
     let (shortest, longest): (f64, f64) = match (kind, rng.below(100)) {
-        (Kind::StarvedMember, _) => (100.0, 150.0),
-        (Kind::PowerLossOfAll, _) | (_, 0..70) => (0.5, 5.0),
+        (Kind::PowerLossOfAll, _) => (0.5, 5.0),
+        // A member that depends on its source shows that only if the fault outlasts the allowed pause.
+        (_, 0..50) if aim == Aim::Source => (12.0, 20.0),
+        (_, 0..70) => (0.5, 5.0),
         (_, 70..96) => (5.0, 25.0),
         _ => (25.0, 180.0),
     };
