@@ -49,7 +49,7 @@ impl Replicator {
                     }
                 }
                 _ if message.r#type == Some(MessageType::MsgSnap as i32) => {
-                    self.retention.snapshot_begun(self.ticks);
+                    self.retention.snapshot_begun(message.to(), self.ticks);
                     effects.push(Effect::SendSnapshot(message));
                 }
                 _ => effects.send(message),

@@ -16,7 +16,8 @@ pub(super) struct Retention {
     catch_up_entries: u64,
     memory_bytes: u64,
     /// While snapshots are in flight, and for a while after, the Raft log is kept for their receivers to continue from.
-    snapshots_in_flight: u32,
+    /// Each transfer is listed by its receiver.
+    snapshots_in_flight: Vec<u64>,
     sending_since_tick: u64,
     /// The receivers have had as long to install their snapshots as those took to verify and send.
     installed_by_tick: u64,
@@ -36,7 +37,7 @@ impl Retention {
         Retention {
             catch_up_entries,
             memory_bytes: catch_up_bytes / MEMORY_SHARE,
-            snapshots_in_flight: 0,
+            snapshots_in_flight: Vec::new(),
             sending_since_tick: 0,
             installed_by_tick: 0,
             keep_until_tick: 0,
@@ -47,11 +48,11 @@ impl Retention {
         }
     }
 
-    pub fn snapshot_begun(&mut self, tick: u64) {
-        if self.snapshots_in_flight == 0 {
+    pub fn snapshot_begun(&mut self, receiver: u64, tick: u64) {
+        if self.snapshots_in_flight.is_empty() {
             self.sending_since_tick = tick;
         }
-        self.snapshots_in_flight += 1;
+        self.snapshots_in_flight.push(receiver);
     }
 
     /// Entries of up to a snapshot's size cost its receiver less than another snapshot.
@@ -151,11 +152,19 @@ impl Replicator {
     }
 
     fn keeps_log(&self) -> bool {
-        self.retention.snapshots_in_flight > 0 || self.ticks < self.retention.keep_until_tick
+        !self.retention.snapshots_in_flight.is_empty() || self.ticks < self.retention.keep_until_tick
     }
 
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool, effects: &mut Effects) {
-        self.retention.snapshots_in_flight = self.retention.snapshots_in_flight.saturating_sub(1);
+        let in_flight = &mut self.retention.snapshots_in_flight;
+        if let Some(ended) = in_flight.iter().position(|receiver| *receiver == member.0) {
+            in_flight.swap_remove(ended);
+        }
+        // A transfer can outlast its term, and then fails because the next one replaces it at the receiver. If Raft took
+        // that for a failure of the new transfer, it would begin a third one, which would replace the second, and so on.
+        if !received && in_flight.contains(&member.0) {
+            return;
+        }
         if received {
             self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
             self.retention.catching_up.insert(member.0, 0);

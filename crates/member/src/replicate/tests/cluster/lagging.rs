@@ -154,6 +154,33 @@ fn a_failed_transfer_releases_the_wal_at_once() {
 }
 
 #[test]
+fn the_failure_of_a_transfer_from_an_earlier_term_starts_no_further_one() {
+    let (mut cluster, leader, lagging) = sending_snapshot(0);
+    let other = 3 - leader - lagging;
+    cluster.partitioned[lagging] = true;
+    for (from, to) in [(leader, other), (other, leader)] {
+        cluster.step(from, Input::TransferLeader(MemberId(to as u64 + 1)));
+    }
+    cluster.partitioned[lagging] = false;
+    let sent_after_some_ticks = |cluster: &mut TestCluster| {
+        for _ in 0..3 {
+            cluster.tick();
+            while let Some(read) = cluster.wal_reads.pop() {
+                cluster.step(leader, Input::WalRead(read, Vec::new()));
+            }
+        }
+        cluster.snapshots_sent
+    };
+    assert_eq!(sent_after_some_ticks(&mut cluster), 2);
+
+    let failure = || Input::SnapshotSent(MemberId(lagging as u64 + 1), false);
+    cluster.step(leader, failure());
+    assert_eq!(sent_after_some_ticks(&mut cluster), 2);
+    cluster.step(leader, failure());
+    assert_eq!(sent_after_some_ticks(&mut cluster), 3);
+}
+
+#[test]
 fn the_wal_is_not_kept_on_a_disk_that_is_short_of_space() {
     let (mut cluster, leader, _) = sending_snapshot(u64::MAX);
     cluster.members[leader].progress.note_wal_space(3 << 30, 1 << 40);
