@@ -15,7 +15,10 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::process::{Child, Command, Stdio};
 
 use compat::protojson::base64_decode;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use serde_json::Value;
+use testkit::certificates::TestCa;
+use testkit::cluster::Cluster;
 use testkit::member::{Member, MemberSpec, Signal};
 
 const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
@@ -63,6 +66,7 @@ fn main() {
     keys_only_ranges_include_the_lease(member);
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
+    a_promotion_with_only_a_certificate_finds_the_leader();
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits();
     diagnose::check();
     quota::check();
@@ -246,6 +250,39 @@ fn imports_missing_keys_and_overwrites_only_when_asked() {
         created.starts_with("create /registry/statefulsets/db/db\ncreate /registry/persistent"),
         "{created}"
     );
+}
+
+fn a_promotion_with_only_a_certificate_finds_the_leader() {
+    let ca = TestCa::new();
+    ca.issue_with_usages("member", &["localhost", "127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    ca.issue("root", &[], ClientAuth, 2);
+    let files = [("cacert", "ca.pem"), ("cert", "root.pem"), ("key", "root.key")];
+    let tls = files.map(|(flag, file)| format!("--{flag}={}", ca.path(file)));
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), Some(ca));
+    tokio::runtime::Runtime::new().unwrap().block_on(cluster.leader());
+    let mut urls: Vec<String> = cluster
+        .specs
+        .iter()
+        .map(|spec| format!("https://127.0.0.1:{}", spec.client_port))
+        .collect();
+    let run = |urls: &[String], arguments: &str| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.env(AS_ETCDCTL, "1").env("ETCDCTL_ENDPOINTS", urls.join(","));
+        let output = command.args(&tls).args(arguments.split(' ')).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    run(&urls, "user add root --no-password");
+    run(&urls, "user grant-role root root");
+    assert!(run(&urls, "auth enable").contains("Authentication Enabled"));
+    let list = run(&urls, "member list");
+    let voter = list.split(',').next().unwrap();
+    for _ in 0..urls.len() {
+        // Only the leader returns this error.
+        let output = run(&urls, &format!("member promote {voter}"));
+        assert!(output.contains("Error: etcdserver: can only promote a learner member"), "{output}");
+        urls.rotate_left(1);
+    }
 }
 
 /// When `member replace` is interrupted after a step, running the same command again resumes it.

@@ -2,8 +2,10 @@
 
 use std::io::{self, IsTerminal};
 
+use api::Status;
 use api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use api::pb::etcdserverpb::*;
+use client::Client;
 use compat::strconv::parse_uint;
 use compat::url;
 
@@ -134,8 +136,23 @@ pub const MEMBER_PROMOTE: Run = |context| Box::pin(member_promote(context));
 async fn member_promote(mut context: Context) -> Result<(), Exit> {
     let id = id(&context)?;
     let session = context.connect().await?;
-    let response = session.timed_client().member_promote(&MemberPromoteRequest { id }).await?;
+    let response = promote_at_any_endpoint(&session.timed_client(), id).await?;
     print_member_change(&session, &response, id, "promoted in")
+}
+
+/// A follower cannot forward a client certificate to the leader, so it refuses a caller that has no other credentials.
+/// Another endpoint may be the leader.
+pub(crate) async fn promote_at_any_endpoint(client: &Client, id: u64) -> Result<MemberPromoteResponse, Status> {
+    let mut endpoints_left = client.options().endpoints.len();
+    loop {
+        match client.member_promote(&MemberPromoteRequest { id }).await {
+            Err(error) if endpoints_left > 1 && error.message.contains("send the request to the leader") => {
+                endpoints_left -= 1;
+                client.switch_endpoint();
+            }
+            result => return result,
+        }
+    }
 }
 
 pub const MOVE_LEADER: Run = |context| Box::pin(move_leader(context));

@@ -14,7 +14,7 @@ use api::pb::etcdserverpb::*;
 use api::{Code, Error, Status};
 use client::Client;
 
-use crate::cluster::{peer_urls, startup_settings};
+use crate::cluster::{peer_urls, promote_at_any_endpoint, startup_settings};
 use crate::exit::{ERROR, Exit, error_text};
 use crate::print::{self, Format, member_id};
 use crate::progress::Progress;
@@ -239,7 +239,7 @@ impl Replacement {
         let mut progress = Progress::new();
         let mut last_state = "";
         loop {
-            match client.member_promote(&MemberPromoteRequest { id }).await {
+            match promote_at_any_endpoint(&client, id).await {
                 Ok(_) => return Ok(()),
                 // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.is(Error::MemberNotLearner) => return Ok(()),
