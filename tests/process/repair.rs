@@ -131,6 +131,70 @@ async fn a_damaged_leader_repairs_itself_once_a_day() {
     assert_eq!(cluster.get(leader, "setting", false).await, Some(setting()));
 }
 
+/// A cluster in which members 0 and 1 have rebuilt their checksums, so that each needs the other as a witness.
+async fn with_unverified_donors(dir: &Path) -> Cluster {
+    // Without the hash check, rebuilt checksums stay unverified.
+    let mut cluster = Cluster::start_with(dir, None, &[("feature-gates", "CompactHashCheck=false")]);
+    write_setting(&cluster).await;
+    for index in [0, 1] {
+        stop(&mut cluster, index);
+        fs::remove_file(cluster.specs[index].data.join("member/checksums")).unwrap();
+        cluster.restart(index);
+        cluster.put(index, "other", "intact").await;
+    }
+    cluster
+}
+
+async fn assert_repair_with_a_witness(cluster: &Cluster) {
+    damage(&cluster.specs[2]).await;
+    assert_ne!(read_setting(cluster, 2).await, Ok(false));
+    wait_for_line(cluster, 2, REPAIRED).await;
+    assert!(cluster.specs[0].data.join("member/unverified").exists());
+    assert!(!cluster.log(2).contains("no other voter confirms"), "{}", cluster.log(2));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_witness_confirms_a_donor_that_is_compacted_to_its_current_revision() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = with_unverified_donors(dir.path()).await;
+    let compact = pb::CompactionRequest {
+        revision: cluster.status(1).await.header.unwrap().revision,
+        physical: true,
+    };
+    let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compact).await;
+    for index in 0..3 {
+        wait_for_line(&cluster, index, "finished scheduled compaction").await;
+    }
+    assert_repair_with_a_witness(&cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_witness_confirms_a_donor_while_clients_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = with_unverified_donors(dir.path()).await;
+    for number in 0..30 {
+        // Writes must commit while the donor computes its hash.
+        cluster.put(0, &format!("large/{number}"), &"x".repeat(1 << 20)).await;
+    }
+    let client = cluster.client(0).await.unwrap();
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..8 {
+        let client = client.clone();
+        let put = pb::PutRequest {
+            key: "busy".into(),
+            ..pb::PutRequest::default()
+        };
+        writers.spawn(async move {
+            loop {
+                let _ = testkit::requests::call::<pb::PutResponse>(&client, PUT, &put).await;
+            }
+        });
+    }
+    assert_repair_with_a_witness(&cluster).await;
+}
+
 #[tokio::test]
 #[ignore = "long"]
 async fn a_member_that_cannot_evaluate_a_transaction_stops_applying_and_is_repaired() {

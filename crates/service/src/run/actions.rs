@@ -170,9 +170,14 @@ impl Process {
         for witness in witnesses {
             // After this read index, the witness has the donor's revision.
             self.peers.status(witness, self.prepared.config.request_timeout()).await;
-            let other = self.peers.hash_kv(witness, cluster, own.header.revision, SCAN_TIMEOUT).await;
-            if other.is_ok_and(|other| (other.hash, other.compact_revision) == (own.hash, own.compact_revision)) {
-                return Ok(());
+            // For the revision of its last compaction, a member gives the hash from before that compaction. An idle
+            // cluster stays at that revision, and so the witness's current hash is the one to compare.
+            for revision in [own.hash_revision, 0] {
+                match self.peers.hash_kv(witness, cluster, revision, SCAN_TIMEOUT).await {
+                    Ok(other) if other.compact_revision != own.compact_revision => {}
+                    Ok(other) if other.hash == own.hash => return Ok(()),
+                    _ => break,
+                }
             }
         }
         Err(format!(
