@@ -2,6 +2,7 @@
 //!
 //! The first watcher to see a revision records it. All other watchers and all responses must agree with that record.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::pb::etcdserverpb::{RangeRequest, WatchResponse};
@@ -25,7 +26,10 @@ const GENERATED_KEYS: (&[u8], &[u8]) = (b"u/", b"u0");
 
 pub struct History {
     timeline: Mutex<Timeline>,
+    /// Each TTL that a client got, and when a watcher first saw each lease's expiry. They are compared at the end,
+    /// because a response can arrive after the expiry that it contradicts.
     leases: Mutex<Leases>,
+    expiries: Mutex<BTreeMap<i64, Nanos>>,
 }
 
 impl Default for History {
@@ -33,6 +37,7 @@ impl Default for History {
         History {
             timeline: Mutex::default(),
             leases: Mutex::new(Leases::new(0)),
+            expiries: Mutex::default(),
         }
     }
 }
@@ -124,7 +129,7 @@ impl History {
     /// Records and checks a response to a watch of all keys from the first revision.
     ///
     /// # Errors
-    /// The response contradicts the history, or shows that a lease expired early.
+    /// The response contradicts the history.
     pub fn observe(&self, follower: &mut WatchChecker, response: &WatchResponse, now: Nanos) -> anyhow::Result<()> {
         let mut response = response.clone();
         for event in &mut response.events {
@@ -147,17 +152,20 @@ impl History {
             .observe(&timeline, &response)
             .map_err(|violation| anyhow::anyhow!("watch: {violation}"))?;
         drop(timeline);
-        response.events.iter().try_for_each(|event| self.check_lease_expiry(event, now))
+        response.events.iter().for_each(|event| self.note_expiry(event, now));
+        Ok(())
     }
 
-    fn check_lease_expiry(&self, event: &Event, now: Nanos) -> anyhow::Result<()> {
+    fn note_expiry(&self, event: &Event, now: Nanos) {
         let key = event.kv.as_ref().and_then(|kv| std::str::from_utf8(&kv.key).ok());
-        match key.and_then(|key| key.strip_prefix(LEASE_PREFIX)?.parse().ok()) {
-            Some(id) if event.r#type == EventType::Delete as i32 => {
-                let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
-                leases.record_revoked(id, now).map_err(|early| anyhow::anyhow!("{early}"))
-            }
-            _ => Ok(()),
+        if let Some(id) = key.and_then(|key| key.strip_prefix(LEASE_PREFIX)?.parse().ok())
+            && event.r#type == EventType::Delete as i32
+        {
+            self.expiries
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(id)
+                .or_insert(now);
         }
     }
 
@@ -169,12 +177,16 @@ impl History {
             .record_ttl(lease, started, seconds);
     }
 
-    /// Checks all responses against the history, and returns their number. Every revision must have been observed.
+    /// Checks lease expiries and all responses, and returns the number of responses. Every revision must have been observed.
     /// Afterwards, the history knows only the keys of these calls.
     ///
     /// # Errors
     /// The first violation.
     pub fn check(&self, calls: &[Call]) -> anyhow::Result<usize> {
+        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        for (id, at) in self.expiries.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            leases.record_revoked(*id, *at).map_err(|early| anyhow::anyhow!("{early}"))?;
+        }
         let mut timeline = self.timeline();
         timeline.retain_range(GENERATED_KEYS.0, GENERATED_KEYS.1);
         if let Some((first, second)) = responses::find_duplicate_put(&timeline) {
@@ -277,9 +289,11 @@ mod tests {
     fn an_early_lease_expiry_is_detected() {
         for (expired_at, is_early) in [(2_900_000_000, true), (3_100_000_000, false)] {
             let history = History::default();
-            history.record_ttl(7, 0, 3);
             let events = watch_response(vec![put("lease/7", 2), deleted("lease/7", 3)]);
-            assert_eq!(history.observe(&mut follower(), &events, expired_at).is_err(), is_early);
+            history.observe(&mut follower(), &events, expired_at).unwrap();
+            // A deposed leader's response can arrive after the expiry.
+            history.record_ttl(7, 0, 3);
+            assert_eq!(history.check(&[]).is_err(), is_early);
         }
     }
 

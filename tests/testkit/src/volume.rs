@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::io::Errno;
 use rustix::ioctl::{Opcode, Setter, ioctl};
 
@@ -149,14 +149,18 @@ impl Volume {
         last.with_context(|| format!("no spare block is left:\n{listing}"))
     }
 
-    /// Makes one block of a file fail every read and write with `EIO`, until [`Self::remap_sector`].
+    /// Makes one block of a file fail every read and write with `EIO`, until [`Self::remap_sector`]. Returns false if
+    /// the file has a hole there.
     ///
     /// The block moves to the end of the device, as in an online defragmentation, and the device then shrinks.
-    pub fn break_sector(&self, path: &Path, block: u64) -> anyhow::Result<()> {
+    pub fn break_sector(&self, path: &Path, block: u64) -> anyhow::Result<bool> {
         const MOVE_EXTENT: Opcode = 0xc028_660f;
+        let file = File::options().read(true).write(true).open(path)?;
+        let offset = block * BLOCK_BYTES;
+        if rustix::fs::seek(&file, SeekFrom::Data(offset)) != Ok(offset) {
+            return Ok(false);
+        }
         fs::hard_link(path, self.mount_point.join(PIN_FILE))?;
-        let path = self.mount_point.join(PIN_FILE);
-        let file = File::options().read(true).write(true).open(&path)?;
         let donor = File::options().write(true).open(self.mount_point.join(SPARE_FILE))?;
         let spare = self.last_extent()?;
         let request = MoveExtent {
@@ -174,21 +178,19 @@ impl Volume {
         self.resize_device(spare.on_device * BLOCK_BYTES)?;
 
         // A direct write evicts the block from the page cache, even if a process has mapped it.
-        let direct = File::options().write(true).custom_flags(libc::O_DIRECT).open(&path)?;
+        let direct = File::options().write(true).custom_flags(libc::O_DIRECT).open(path)?;
         let zeros = vec![0; 2 * BLOCK_BYTES as usize];
         let aligned = &zeros[zeros.as_ptr().align_offset(BLOCK_BYTES as usize)..][..BLOCK_BYTES as usize];
-        let written = direct.write_all_at(aligned, block * BLOCK_BYTES);
+        let written = direct.write_all_at(aligned, offset);
         ensure!(written.is_err(), "the block still works");
-        Ok(())
+        Ok(true)
     }
 
     /// Makes the broken sector work again. It holds zeros, as after a disk has remapped it.
     pub fn remap_sector(&self) -> anyhow::Result<()> {
         self.resize_device(self.bytes)?;
-        match fs::remove_file(self.mount_point.join(PIN_FILE)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(File::open(&self.mount_point)?.sync_all()?),
-        }
+        fs::remove_file(self.mount_point.join(PIN_FILE))?;
+        Ok(File::open(&self.mount_point)?.sync_all()?)
     }
 
     fn resize_device(&self, bytes: u64) -> anyhow::Result<()> {

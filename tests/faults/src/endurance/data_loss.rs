@@ -4,6 +4,7 @@
 //! [damage that remains undetected](../../../../docs/operating/repair.md#what-remains-undetected).
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use testkit::member::Signal;
@@ -63,12 +64,15 @@ impl Injection<'_> {
         let span = self.begin(Span::new(effect, &[host]));
         let since = site.now();
         let detail = match self.step.kind {
-            Kind::LostDisk => self.lose_disk(host),
-            Kind::LateVolume => self.mount_late(host, &mut claim),
+            Kind::LostDisk => self.lose_disk(host).map(|()| Some(String::new())),
+            Kind::LateVolume => self.mount_late(host, &mut claim).map(|()| Some(String::new())),
             Kind::UnreadableDatabase | Kind::UnreadableWal => self.break_sector(host, effect, &mut claim),
             _ => self.corrupt_file(host, effect),
         };
-        span.describe(&detail?);
+        match detail? {
+            Some(detail) => span.describe(&detail),
+            None => span.cancel("found no place to damage"),
+        }
         claim.release(Part::Process);
         claim.release(Part::Space);
         if effect != Effect::DatabaseDamage {
@@ -77,62 +81,80 @@ impl Injection<'_> {
         await_healing(site, host, since, &mut claim)
     }
 
-    /// Chooses a file and an offset. Returns `None` if the member has just purged or started the segment.
-    fn choose_place(&mut self, data: &Path, effect: Effect) -> Option<(PathBuf, u64)> {
+    /// Chooses a file and an offset. Returns `None` if the member has only just started a WAL segment.
+    fn choose_place(&mut self, data: &Path, effect: Effect) -> anyhow::Result<Option<(PathBuf, u64)>> {
         let (path, spared) = match effect {
             Effect::DatabaseDamage => (data.join("member/snap/db"), 0),
             Effect::ChecksumDamage => (data.join("member/checksums"), 0),
-            _ => (wal_segments(data).ok()?.pop()?, WAL_TAIL_BYTES),
+            _ => (wal_segments(data)?.pop().context("no WAL segment")?, WAL_TAIL_BYTES),
         };
-        let end = used_bytes(&path).ok()?.checked_sub(spared + 1)?;
-        Some((path, self.rng.between(0, end)))
+        if !path.exists() {
+            return Ok(None);
+        }
+        let end = used_bytes(&path)?.checked_sub(spared + 1);
+        Ok(end.map(|end| (path, self.rng.between(0, end))))
     }
 
-    fn corrupt_file(&mut self, host: u8, effect: Effect) -> anyhow::Result<String> {
+    /// Keeps the member from shrinking or replacing its files while `damage` runs.
+    fn while_frozen<T>(&mut self, host: u8, damage: impl FnOnce(&mut Self, &Path) -> T) -> T {
+        let site = self.site;
+        let _frozen = site.begin(Span::new(Effect::Frozen, &[host]));
+        site.host(host).signal(Signal::STOP);
+        // Threads stop only when they return from their system calls.
+        site.sleep(Duration::from_millis(50));
+        let data = site.host(host).data();
+        let result = damage(self, &data);
+        site.host(host).signal(Signal::CONT);
+        result
+    }
+
+    fn corrupt_file(&mut self, host: u8, effect: Effect) -> anyhow::Result<Option<String>> {
         let is_killed = self.rng.one_in(2);
         if is_killed {
             let _down = self.site.begin(Span::new(Effect::Down, &[host]));
             self.site.stop(host, Signal::KILL)?;
         }
-        let data = self.site.host(host).data();
-        let Some((path, at)) = self.choose_place(&data, effect) else {
-            return Ok(String::from("found no place"));
-        };
-        let what = match effect {
-            Effect::WalDamage if self.rng.one_in(4) => {
-                std::fs::remove_dir_all(data.join("member/wal")).map(|()| "deleted the WAL")?
-            }
-            Effect::WalDamage => flip_bit(&path, at, &mut self.rng)?,
-            _ => corrupt(&path, at, &mut self.rng)?,
-        };
-        // Otherwise a power loss would undo the damage, or a part of it.
-        sync(&data)?;
-        Ok(format!("{what} at {at}; killed: {is_killed}"))
+        self.while_frozen(host, |this, data| {
+            let Some((path, at)) = this.choose_place(data, effect)? else {
+                return Ok(None);
+            };
+            let what = match effect {
+                Effect::WalDamage if this.rng.one_in(4) => {
+                    std::fs::remove_dir_all(data.join("member/wal")).map(|()| "deleted the WAL")?
+                }
+                Effect::WalDamage => flip_bit(&path, at, &mut this.rng)?,
+                _ => corrupt(&path, at, &mut this.rng)?,
+            };
+            // Otherwise a power loss would undo the damage, or a part of it.
+            sync(data)?;
+            Ok(Some(format!("{what} at {at}; killed: {is_killed}")))
+        })
     }
 
-    fn break_sector(&mut self, host: u8, effect: Effect, claim: &mut Claim) -> anyhow::Result<String> {
-        let data = self.site.host(host).data();
-        let Some((path, at)) = self.choose_place(&data, effect) else {
-            return Ok(String::from("found no place"));
-        };
-        let broken = self.site.host(host).volume.break_sector(&path, at / BLOCK_BYTES);
+    fn break_sector(&mut self, host: u8, effect: Effect, claim: &mut Claim) -> anyhow::Result<Option<String>> {
+        let detail = self.while_frozen(host, |this, data| -> anyhow::Result<Option<String>> {
+            let Some((path, at)) = this.choose_place(data, effect)? else {
+                return Ok(None);
+            };
+            let is_broken = this.site.host(host).volume.break_sector(&path, at / BLOCK_BYTES)?;
+            Ok(is_broken.then(|| format!("at {at}")))
+        })?;
         claim.release(Part::Process);
-        if broken.is_ok() {
+        if detail.is_some() {
             self.hold();
+            self.site.host(host).volume.remap_sector()?;
         }
-        self.site.host(host).volume.remap_sector()?;
-        // A running member can shrink the file, or rewrite the block, at any time.
-        Ok(broken.map_or_else(|error| format!("missed: {error:#}"), |()| format!("at {at}")))
+        Ok(detail)
     }
 
-    fn lose_disk(&self, host: u8) -> anyhow::Result<String> {
+    fn lose_disk(&self, host: u8) -> anyhow::Result<()> {
         self.site.stop(host, Signal::KILL)?;
         self.site.host(host).erase()?;
         self.hold();
-        Ok(String::new())
+        Ok(())
     }
 
-    fn mount_late(&self, host: u8, claim: &mut Claim) -> anyhow::Result<String> {
+    fn mount_late(&self, host: u8, claim: &mut Claim) -> anyhow::Result<()> {
         self.site.stop(host, Signal::KILL)?;
         self.site.host(host).volume.unmount()?;
         claim.release(Part::Process);
@@ -142,7 +164,7 @@ impl Injection<'_> {
         let host = self.site.host(host);
         host.erase()?;
         host.volume.mount()?;
-        Ok(String::new())
+        Ok(())
     }
 }
 

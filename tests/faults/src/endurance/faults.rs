@@ -71,7 +71,11 @@ impl<'a> Injection<'a> {
 
     /// Begins the span that stands for this step.
     pub fn begin(&self, span: Span) -> OpenSpan<'a> {
-        let detail = if self.is_aimed { AIMED } else { "" };
+        let detail = if self.is_aimed && span.touches(self.targets[0]) {
+            AIMED
+        } else {
+            ""
+        };
         self.site.begin(Span {
             kind: Some(self.step.kind),
             detail: detail.to_owned(),
@@ -261,6 +265,10 @@ impl<'a> Injection<'a> {
             Kind::CutOutgoing | Kind::LargeOutgoing => (vec![host], outgoing.collect()),
             Kind::CutLink => (vec![host, other], vec![(host, other), (other, host)]),
             Kind::LargeOnLink => (vec![host, other], vec![(host, other)]),
+            Kind::LossyLinks => (
+                vec![host],
+                incoming.chain(outgoing).chain([(host, CLIENTS), (CLIENTS, host)]).collect(),
+            ),
             _ => (vec![host], incoming.chain(outgoing).collect()),
         };
         let mut conditions = Link::default();

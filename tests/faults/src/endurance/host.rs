@@ -1,6 +1,7 @@
 //! One host: its volume, and a member under a service manager that restarts it.
 
 use std::collections::BTreeSet;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -146,7 +147,12 @@ impl Host {
         if let Some(status) = status {
             self.process = None;
             let last_words = std::mem::take(&mut self.log.last_words);
-            if !std::mem::take(&mut self.is_stopping) {
+            let was_stopping = std::mem::take(&mut self.is_stopping);
+            let sent = [Signal::KILL.as_raw(), Signal::TERM.as_raw()];
+            if status.signal().is_some_and(|signal| !was_stopping || !sent.contains(&signal)) {
+                events.push((self.number, Event::Crashed(format!("{status}: {last_words}"))));
+            }
+            if !was_stopping {
                 self.restart_at = Instant::now() + RESTART_DELAY;
                 let status = status.to_string();
                 events.push((self.number, Event::Exited { status, last_words }));

@@ -66,8 +66,9 @@ impl Span {
         self.from <= until && from < self.until
     }
 
+    /// A fault of all links of one host does not touch their other ends.
     pub fn touches(&self, host: u8) -> bool {
-        self.hosts.contains(&host) || self.links.iter().any(|link| link.0 == host || link.1 == host)
+        self.hosts.contains(&host)
     }
 
     /// Whether it can keep its hosts from serving.
@@ -84,7 +85,8 @@ pub enum Event {
         status: String,
         last_words: String,
     },
-    Panicked(String),
+    /// A panic, or a signal that the harness did not send.
+    Crashed(String),
     Leads,
     Unfit {
         cause: String,

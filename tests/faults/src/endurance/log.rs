@@ -44,7 +44,7 @@ impl LogReader {
 
 fn parse(host: u8, line: &str) -> Option<(u8, Event)> {
     if line.contains("panicked at") {
-        return Some((host, Event::Panicked(line.to_owned())));
+        return Some((host, Event::Crashed(line.to_owned())));
     }
     let fields: Value = serde_json::from_str(line).ok()?;
     let text = |name: &str| fields[name].as_str().unwrap_or_default().to_owned();

@@ -39,7 +39,7 @@ use progress::Progress;
 use resources::Usage;
 use schedule::Kind;
 use sim::cluster::SimRng;
-use site::{Site, lock};
+use site::Site;
 use testkit::member::Signal;
 use testkit::sandbox;
 use window::{HEALING_TIMEOUT, Window, settle};
@@ -91,9 +91,8 @@ fn run_leg(options: &Options, dir: &Path) -> anyhow::Result<ExitCode> {
             scope.spawn(move || site.follow_leadership(host));
             scope.spawn(move || resources::follow_purges(site, host));
         }
-        let result = run_windows(site, &mut progress, is_new);
-        site.shut_down();
-        result
+        let _shut_down = ShutDown(site);
+        run_windows(site, &mut progress, is_new)
     })?;
     println!("{}", progress.totals);
     Ok(if progress.totals.violations == violations_before {
@@ -101,6 +100,15 @@ fn run_leg(options: &Options, dir: &Path) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Ends the site's threads, also after a panic.
+struct ShutDown<'a>(&'a Site);
+
+impl Drop for ShutDown<'_> {
+    fn drop(&mut self) {
+        self.0.shut_down();
+    }
 }
 
 fn run_windows(site: &Site, progress: &mut Progress, is_new: bool) -> anyhow::Result<()> {
@@ -118,7 +126,7 @@ fn run_windows(site: &Site, progress: &mut Progress, is_new: bool) -> anyhow::Re
         populate(site, progress)?;
     }
     let stop_file = site.dir.join("stop");
-    loop {
+    for _ in 0..options.windows {
         progress.is_in_window = true;
         progress.save(&site.dir)?;
         if !run_window(site, progress, std::mem::take(&mut is_upgrade_due))? {
@@ -174,14 +182,7 @@ fn run_window(site: &Site, progress: &mut Progress, is_upgrade_due: bool) -> any
                 .map(|host| (host, site.begin(Span::new(Effect::OtherRelease, &[host])))),
         );
     }
-    let upgrade = || {
-        if !is_upgrade_due {
-            return Ok(());
-        }
-        let _operator = lock(&site.operator);
-        site.sleep(Duration::from_secs(5));
-        procedures::upgrade(site, old)
-    };
+    let upgrade = || if is_upgrade_due { procedures::upgrade(site, old) } else { Ok(()) };
     let steps = schedule::plan(options.seed, number, options.window, &options.kinds);
     window.run(site, options.seed ^ number << 48, &steps, upgrade);
 
@@ -190,7 +191,14 @@ fn run_window(site: &Site, progress: &mut Progress, is_upgrade_due: bool) -> any
     let mut usage = None;
     if !site.is_aborted() {
         site.set_deadline(site.now() + HEALING_TIMEOUT);
-        match window.check_safety(site, progress) {
+        let checked = window.check_safety(site, progress).and_then(|()| {
+            if is_upgrade_due {
+                // The first values were those of the previous release.
+                progress.first_usage = site.retry("the use of resources", || Usage::highest(site))?;
+            }
+            Ok(())
+        });
+        match checked {
             Err(error) => site.fail(format!("safety: {error:#}")),
             Ok(()) => match Usage::await_flat(site, progress.first_usage) {
                 Err(error) => site.fail(format!("restraint: {error:#}")),

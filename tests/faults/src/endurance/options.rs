@@ -18,7 +18,8 @@ restraint after each window. It needs loop devices.
   --etcd DIR          the same for etcd 3.7, for which members are swapped
   --faketime LIB      libfaketime.so.1, for clock steps; static binaries ignore it
   --members N         number of voters (default 3)
-  --minutes N         start no window that would end after this time, except the first (default 5)
+  --windows N         end after this many windows (default: no limit)
+  --minutes N         start no window that would end after this time, except the first (default 60)
   --window SECONDS    for how long each window starts faults (default 180)
   --rate N            maximum number of bulk writes per second (default 3000)
   --only LIST         choose only among these faults and procedures
@@ -37,6 +38,7 @@ pub struct Options {
     pub faketime: Option<PathBuf>,
     pub members: u8,
     pub limit: Duration,
+    pub windows: u64,
     pub window: Duration,
     pub rate: u32,
     /// The faults and procedures among which each window chooses.
@@ -57,7 +59,8 @@ impl Options {
             etcd: None,
             faketime: None,
             members: 3,
-            limit: Duration::from_secs(300),
+            limit: Duration::from_secs(3600),
+            windows: u64::MAX,
             window: Duration::from_secs(180),
             rate: 3000,
             kinds: Kind::all().collect(),
@@ -76,7 +79,7 @@ impl Options {
                 .next()
                 .with_context(|| format!("{name} needs a value; see faults --help"))?;
             options.set(&name, &value).with_context(|| format!("{name} {value}"))?;
-            if !["--minutes", "--keep", "--from-window"].contains(&name.as_str()) {
+            if !["--minutes", "--windows", "--keep", "--from-window"].contains(&name.as_str()) {
                 options.schedule_arguments.extend([name, value]);
             }
         }
@@ -98,6 +101,7 @@ impl Options {
             "--members" => self.members = value.parse()?,
             "--minutes" => self.limit = Duration::from_secs(60) * value.parse()?,
             "--window" => self.window = Duration::from_secs(value.parse()?),
+            "--windows" => self.windows = value.parse()?,
             "--rate" => self.rate = value.parse()?,
             "--seed" => self.seed = value.parse()?,
             "--from-window" => self.first_window = value.parse()?,
@@ -123,7 +127,7 @@ impl Options {
     /// The command that runs this window's schedule on a new cluster.
     pub fn command_for(&self, window: u64) -> String {
         let arguments = self.schedule_arguments.join(" ");
-        format!("faults endurance {arguments} --from-window {window} --minutes 0 --keep DIR")
+        format!("faults endurance {arguments} --from-window {window} --windows 1 --keep DIR")
     }
 }
 
@@ -141,7 +145,7 @@ mod tests {
         assert_eq!(options.kinds, [Kind::Kill], "a clock step needs --faketime");
         assert_eq!(
             options.command_for(12),
-            "faults endurance --bin / --seed 7 --only kill,clock --from-window 12 --minutes 0 --keep DIR"
+            "faults endurance --bin / --seed 7 --only kill,clock --from-window 12 --windows 1 --keep DIR"
         );
     }
 

@@ -125,6 +125,21 @@ impl Pki {
         Ok(())
     }
 
+    /// Keeps a copy of root's current certificate, and returns the name for [`Self::credentials`].
+    pub fn set_root_aside(&self) -> std::io::Result<&'static str> {
+        const NAME: &str = "former-root";
+        let file = |name| key_pair_file(&self.dir, Port::Client, name);
+        fs::copy(file(ROOT), file(NAME)).map(|_| NAME)
+    }
+
+    pub fn credentials(&self, name: &str) -> anyhow::Result<Credentials> {
+        load(&self.dir, name).map(Credentials::new)
+    }
+
+    pub fn root_trusting_only_the_issuer(&self) -> Credentials {
+        Credentials::new(self.issuers[Port::Client as usize].client(Some(ROOT)))
+    }
+
     /// Creates a new issuer, and makes all members and clients trust it as well.
     pub fn add_issuer(&mut self, port: Port) -> anyhow::Result<()> {
         let old = self.issuer_certificate(port)?;

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use api::pb::etcdserverpb as pb;
+use client::Client;
 use sim::cluster::SimRng;
 use testkit::member::Signal;
 
+use super::data_loss::Endangered;
 use super::host::{Release, backup_url, initial_cluster, member_spec, peer_url};
 use super::journal::{Effect, Span, Time};
 use super::membership::change_members;
 use super::pki::{APPLICATION, Port};
 use super::schedule::{Kind, Step};
-use super::site::{OpenSpan, Part, Site, lock};
+use super::site::{OpenSpan, Part, Site, endpoints, lock};
 use super::tools::unless_done;
 use super::window::read_all_keys;
+use crate::endpoints::Credentials;
 use crate::history::History;
 
 const ALREADY_DONE: [&str; 3] = ["already exists", "not found", "not granted"];
@@ -125,8 +128,8 @@ pub fn rehearse_restore(site: &Site, history: &History) -> anyhow::Result<()> {
     let _claim = site.claim(host, &[Part::Process])?;
     let dir = tempfile::tempdir_in(&site.dir)?;
     let data = dir.path().join("data");
-    let revision = site.retry("a restore of the backup", || {
-        let revision = history.last_revision();
+    let revision = history.last_revision();
+    site.retry("a restore of the backup", || {
         // The uploader runs twice a second.
         site.sleep(Duration::from_secs(1));
         site.etcdutl(&[
@@ -139,8 +142,7 @@ pub fn rehearse_restore(site: &Site, history: &History) -> anyhow::Result<()> {
             &format!("--name=m{host}"),
             &format!("--initial-advertise-peer-urls={}", peer_url(host)),
             &format!("--initial-cluster={}", initial_cluster([host])),
-        ])?;
-        Ok(revision)
+        ])
     })?;
     let mut member = member_spec(&site.dir, host, &site.options.bin, &data).spawn();
     let restored = site.retry("the restored member", || {
@@ -157,12 +159,33 @@ pub fn rehearse_restore(site: &Site, history: &History) -> anyhow::Result<()> {
 }
 
 fn rotate_ca(site: &Site, port: Port) -> anyhow::Result<()> {
+    let old_root = lock(&site.pki).set_root_aside()?;
     lock(&site.pki).add_issuer(port)?;
     site.sleep(Duration::from_secs(2));
     lock(&site.pki).renew_all(port)?;
-    site.await_health()?;
+    let status = pb::StatusRequest {};
+    for host in site.roster() {
+        let client = client_of(host, lock(&site.pki).root_trusting_only_the_issuer());
+        site.retry(&format!("m{host} to use its new certificate"), || {
+            site.block_on(client.status(&status)).map_err(|error| anyhow!("{}", error.message))
+        })?;
+    }
     lock(&site.pki).distrust_old_issuer(port)?;
-    leader_last(site).into_iter().try_for_each(|host| restart(site, host, || Ok(())))
+    leader_last(site).into_iter().try_for_each(|host| restart(site, host, || Ok(())))?;
+    site.await_health()?;
+    for host in site.roster() {
+        let client = client_of(host, lock(&site.pki).credentials(old_root)?);
+        let is_accepted = site.block_on(client.status(&status)).is_ok();
+        ensure!(
+            !is_accepted || port == Port::Peer,
+            "m{host} accepts a certificate from the former CA"
+        );
+    }
+    Ok(())
+}
+
+fn client_of(host: u8, credentials: Credentials) -> Client {
+    endpoints(host, &credentials).client(usize::from(host) - 1, Duration::from_secs(2))
 }
 
 fn leader_last(site: &Site) -> Vec<u8> {
@@ -187,6 +210,10 @@ fn install(site: &Site, host: u8, release: Release) -> anyhow::Result<()> {
 
 /// Upgrades a cluster that was formed on the previous release. `old` has each host's span on that release.
 pub fn upgrade(site: &Site, mut old: Vec<(u8, OpenSpan)>) -> anyhow::Result<()> {
+    // The manual says to finish an upgrade before relying on repairs.
+    let _no_data_loss: Vec<Endangered> = std::iter::from_fn(|| Endangered::try_add(site)).collect();
+    let _operator = lock(&site.operator);
+    site.sleep(Duration::from_secs(5));
     for host in leader_last(site) {
         restart(site, host, || install(site, host, Release::Current))?;
         old.retain(|(other, _)| *other != host);
@@ -203,7 +230,9 @@ fn swap(site: &Site, host: u8, release: Release, back_at: Time, span: &OpenSpan)
         let report = site.etcdutl(&["recover", "--dry-run", "--ignore-backup", &data]);
         let report = report.unwrap_or_else(|error| error.to_string());
         if !report.contains("intact") {
-            span.describe(&format!("left m{host} alone: {report}"));
+            // A scrub passes over earlier damage to entries that a restart does not need, but etcd reads them.
+            ensure!(report.contains("WAL"), "{report}");
+            span.cancel(&format!("left m{host} alone: {report}"));
             return Ok(());
         }
         other_release = Some(site.begin(Span::new(Effect::OtherRelease, &[host])));

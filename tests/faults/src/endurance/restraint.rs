@@ -43,7 +43,7 @@ impl Context<'_> {
             return None;
         }
         let (is_explained, missing) = match &self.seen.event {
-            Event::Panicked(_) => (false, "must never happen"),
+            Event::Crashed(_) => (false, "must never happen"),
             Event::Exited { .. } => (
                 self.has(&DAMAGE) || self.has(&[Effect::NoSpace, Effect::NoData, Effect::Joining, Effect::Leaving]),
                 "without damage, a full disk or a membership change",
@@ -101,8 +101,8 @@ impl Context<'_> {
         }
     }
 
-    /// The number of snapshots that the host has begun to receive since the last election, and the last fault of it
-    /// or its leader.
+    /// The number of snapshots that the host has begun to receive since its start, the last election, and the last
+    /// fault of it or its leader.
     fn undisturbed_snapshots(&self) -> usize {
         let Observation { at, host, .. } = *self.seen;
         let leader = self.journal.leaders_between(at, at).pop().unwrap_or(host);
@@ -110,14 +110,19 @@ impl Context<'_> {
             let is_fault = span.impairs() && !matches!(span.effect, Effect::Joining | Effect::Leaving | Effect::NoData);
             is_fault && (span.touches(host) || span.touches(leader))
         };
-        let calm_from = self.recent_spans().filter(disturbs).map(|span| span.until).max();
+        let calm_from = self
+            .journal
+            .spans_between(Time::ZERO, at)
+            .filter(disturbs)
+            .map(|span| span.until)
+            .max();
         let observed = self
             .journal
-            .observed_since(calm_from.unwrap_or_default().max(at.saturating_sub(AFTERMATH)));
-        let in_this_term = observed
-            .rev()
-            .filter(|seen| seen.at <= at)
-            .take_while(|seen| seen.event != Event::Leads);
+            .observed_since(calm_from.unwrap_or_default())
+            .filter(|seen| seen.at <= at);
+        let resets =
+            |seen: &Observation| seen.event == Event::Leads || seen.host == host && seen.event == Event::Started;
+        let in_this_term = observed.rev().take_while(|seen| !resets(seen));
         in_this_term
             .filter(|seen| seen.host == host && seen.event == Event::ReceivesSnapshot)
             .count()
@@ -156,7 +161,11 @@ mod tests {
 
     /// Whether m2 may do this at second 30, if `host` of five has had a fault from second 15 to second 20.
     fn allows(effect: Effect, host: u8, event: &Event) -> bool {
-        let journal = Journal::of_cluster(5).with(Span::new(effect, &[host]), 15..20);
+        let mut span = Span::new(effect, &[host]);
+        if effect == Effect::Links {
+            span.links.extend((1..=5).filter(|other| *other != host).map(|other| (host, other)));
+        }
+        let journal = Journal::of_cluster(5).with(span, 15..20);
         check(&journal.seeing(30, 2, event.clone()), Time::ZERO, Time::from_secs(100)).is_empty()
     }
 

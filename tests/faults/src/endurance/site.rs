@@ -102,6 +102,12 @@ impl OpenSpan<'_> {
         self.site.journal().spans[self.index].detail += detail;
     }
 
+    /// Records that the step has done nothing, so that it does not count.
+    pub fn cancel(&self, reason: &str) {
+        self.describe(reason);
+        self.site.journal().spans[self.index].kind = None;
+    }
+
     pub fn impair(&self, links: Vec<(u8, u8)>, conditions: Link) {
         let span = self.index;
         self.site.change_links(|faults| faults.push(LinkFault { span, links, conditions }));
@@ -340,7 +346,8 @@ impl Site {
     }
 }
 
-fn endpoints(hosts: u8, credentials: &Credentials) -> Endpoints {
+/// The client endpoints of the hosts from 1 to `hosts`.
+pub fn endpoints(hosts: u8, credentials: &Credentials) -> Endpoints {
     Endpoints {
         urls: (1..=hosts).map(|host| client_url(host).parse().expect("a valid URL")).collect(),
         tls: Some(credentials.clone()),
