@@ -324,6 +324,13 @@ stage_doctor() {
   timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -quick -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 
+stage endurance default alone "five minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
+  "ip mkfs.ext4"
+stage_endurance() {
+  # The fourth window is a calm one. The rate is what the unoptimized harness can check.
+  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --from-window 3 --windows 2 --window 135 --rate 600
+}
+
 stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3"
 stage_chart() {
   PATH=$PATH:$cache/kubernetes-helm/bin
@@ -354,6 +361,19 @@ stage_previous() {
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
 stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/$previous_release/target/debug"; }
+
+stage endurance-long release alone "five members from the previous release, with a new seed" "binaries tools etcd37 previous" \
+  "root mount netns tun loop" "ip mkfs.ext4"
+stage_endurance_long() {
+  timeout 3000 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --previous "$cache/$previous_release/target/debug" --members 5 \
+    --seed "$SRANDOM" --minutes 30 --rate 600
+}
+
+stage guided-build release build "the fuzzer with coverage counters" "" "" "$rust"
+stage_guided_build() { fuzz/guided list; }
+
+stage fuzz-guided release test "fuzzing with coverage guidance" "guided-build" "" "$rust"
+stage_fuzz_guided() { fuzz/guided all --seed "$SRANDOM" --seconds 30; }
 
 stage fresh-seeds release test "simulation and fuzzing with new seeds" "tools" "" ""
 stage_fresh_seeds() {
