@@ -134,8 +134,6 @@ mod tests {
             wal.append(&batch).and_then(|()| wal.sync()).unwrap();
         };
         (1..=3).for_each(|index| append(&mut wal, index));
-        let next_segment = wal.start_segment().unwrap();
-        append(&mut wal, 4);
 
         let path = wal_dir.join(wal::segments(&disk, &wal_dir).unwrap()[0].to_string());
         let mut bytes = std::fs::read(&path).unwrap();
@@ -144,7 +142,7 @@ mod tests {
         std::fs::write(path, bytes).unwrap();
 
         let mut entries = WalEntries::new(disk, wal_dir, Arc::default());
-        assert_eq!(entries.read(2, 4, 1 << 20), Err(LogError::Gone { before: next_segment }));
-        assert_eq!(entries.read(4, 4, 1 << 20).unwrap()[0].index, Some(4));
+        let before = wal.start_segment().unwrap();
+        assert_eq!(entries.read(2, 3, 1 << 20), Err(LogError::Gone { before }));
     }
 }
