@@ -212,9 +212,17 @@ fn help_as_the_manual_says(site: &Site, host: u8, since: Time) -> anyhow::Result
         site.host(host).erase()?;
         return Ok(Some("erased the data of its removed ID"));
     }
-    let is_rate_limited =
-        |event: &Event| matches!(event, Event::Waits(reason) if reason.contains("times in the last hour"));
-    if events.iter().any(is_rate_limited) {
+    let waits_because = |phrase| {
+        events
+            .iter()
+            .any(|event| matches!(event, Event::Waits(reason) if reason.contains(phrase)))
+    };
+    if waits_because("its WAL is missing") && !site.host(host).data().join("member/wal").exists() {
+        let _process = site.claim(host, &[Part::Process])?;
+        site.stop(host, Signal::KILL)?;
+        return Ok(Some("restarted it without its WAL, so that it is replaced"));
+    }
+    if waits_because("times in the last hour") {
         let others = site
             .roster()
             .into_iter()

@@ -185,6 +185,9 @@ impl Host {
             String::from("--initial-cluster-token=endurance"),
             format!("--listen-metrics-urls=http://{}:{METRICS_PORT}", address(self.number)),
             format!("--max-wals={MAX_WALS}"),
+            // At any rate, a member needs a snapshot after it has missed about five seconds.
+            format!("--snapshot-count={}", 3 * options.rate.max(100)),
+            format!("--snapshot-catchup-entries={}", 2 * options.rate.max(100)),
         ]);
         match &self.printed_cluster {
             Some(cluster) => {

@@ -14,8 +14,8 @@ use crate::damage::wal_segments;
 /// The most that a member may keep without clients, beyond what it needed after its first start.
 const SLACK: Usage = Usage {
     memory_mib: 160,
-    threads: 12,
-    descriptors: 24,
+    threads: 8,
+    descriptors: 12,
     disk_mib: 450,
 };
 

@@ -54,8 +54,14 @@ pub enum Kind {
 
 /// One window in this many is calm. Only there does a leader last long enough to show what it accumulates.
 const CALM_PERIOD: u64 = 4;
-/// How many times rarer faults and procedures are in a calm window.
-const CALM_FACTOR: f64 = 8.0;
+/// The procedures of a calm window. They restart no member.
+const CALM_KINDS: [Kind; 5] = [
+    Kind::Compact,
+    Kind::Defragment,
+    Kind::ChangeUsers,
+    Kind::Restore,
+    Kind::RotateCertificates,
+];
 
 /// Each fault's name, and its weight among the faults of a window. `starved-member` fills a calm window instead.
 const FAULTS: [(Kind, &str, u64); 27] = [
@@ -171,15 +177,15 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
             seed: rng.next_u64(),
         });
     }
-    for kind in chosen.into_iter().filter(|kind| *kind != Kind::StarvedMember) {
-        let mut mean_seconds = if kind.is_fault() {
+    for kind in chosen {
+        if kind == Kind::StarvedMember || is_calm && !CALM_KINDS.contains(&kind) {
+            continue;
+        }
+        let mean_seconds = if kind.is_fault() {
             60.0 * total_weight as f64 / (kind.row().2 * faults_per_minute) as f64
         } else {
             kind.row().2 as f64
         };
-        if is_calm && kind != Kind::Compact {
-            mean_seconds *= CALM_FACTOR;
-        }
         let mut at = Duration::ZERO;
         loop {
             at += Duration::from_secs_f64(-mean_seconds * fraction(&mut rng).ln());
