@@ -169,7 +169,9 @@ impl Injection<'_> {
 }
 
 fn sync(data: &Path) -> anyhow::Result<()> {
-    testkit::sandbox::command("sync", &["--file-system", &data.display().to_string()])
+    let sync = || testkit::sandbox::command("sync", &["--file-system", &data.display().to_string()]);
+    // The first call also reports any earlier write to a broken sector.
+    sync().or_else(|_| sync())
 }
 
 fn await_healing(site: &Site, host: u8, since: Time, claim: &mut Claim) -> anyhow::Result<()> {

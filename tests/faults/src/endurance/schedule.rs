@@ -54,6 +54,10 @@ pub enum Kind {
 
 /// One window in this many is calm. Only there does a leader last long enough to show what it accumulates.
 const CALM_PERIOD: u64 = 4;
+/// In each period, the window with this number is about healing: it has few faults but those that destroy data, and
+/// each of those comes with a second fault that hits the repair or the join.
+const HEALING_WINDOW: u64 = 2;
+const HEALING_INTERVAL: Duration = Duration::from_secs(15);
 /// The procedures of a calm window. They restart no member.
 const CALM_KINDS: [Kind; 5] = [
     Kind::Compact,
@@ -165,7 +169,8 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
         .filter(|kind| *kind == Kind::Compact || rng.percent(percent))
         .collect();
     let total_weight: u64 = chosen.iter().filter(|kind| kind.is_fault()).map(|kind| kind.row().2).sum();
-    let faults_per_minute = rng.between(14, 30);
+    let is_about_healing = window % CALM_PERIOD == HEALING_WINDOW;
+    let faults_per_minute = if is_about_healing { 4 } else { rng.between(18, 36) };
     let is_calm = window.is_multiple_of(CALM_PERIOD);
     let mut steps = Vec::new();
     if is_calm && kinds.contains(&Kind::StarvedMember) {
@@ -202,7 +207,43 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
             });
         }
     }
+    if is_about_healing {
+        steps.extend(
+            interrupted_healings(length, &mut rng)
+                .into_iter()
+                .filter(|step| kinds.contains(&step.kind)),
+        );
+    }
     steps.sort_by_key(|step| step.at);
+    steps
+}
+
+fn interrupted_healings(length: Duration, rng: &mut SimRng) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let mut at = Duration::ZERO;
+    while at < length {
+        let loss = if rng.percent(70) {
+            Kind::CorruptDatabase
+        } else {
+            rng.pick(&[Kind::UnreadableDatabase, Kind::LostDisk, Kind::LateVolume])
+        };
+        let interruption = match rng.below(3) {
+            0 => rng.pick(&[Kind::Kill, Kind::PowerLoss, Kind::FullDisk, Kind::HungDisk, Kind::ThinLinks]),
+            _ => rng.pick(&[Kind::Pause, Kind::Isolate]),
+        };
+        for (kind, aim) in [(loss, Aim::Any), (interruption, rng.pick(&[Aim::Source, Aim::Source, Aim::Busy]))] {
+            let duration = duration(kind, aim, rng);
+            let seed = rng.next_u64();
+            steps.push(Step {
+                at,
+                kind,
+                duration,
+                aim,
+                seed,
+            });
+        }
+        at += HEALING_INTERVAL;
+    }
     steps
 }
 
