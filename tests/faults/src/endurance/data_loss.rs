@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use testkit::member::Signal;
 use testkit::volume::BLOCK_BYTES;
 
+use super::LASTING_KEYS;
 use super::faults::Injection;
 use super::host::Release;
 use super::journal::{Effect, Event, Span, Time};
@@ -90,6 +91,12 @@ impl Injection<'_> {
         };
         if !path.exists() {
             return Ok(None);
+        }
+        if effect == Effect::DatabaseDamage && self.rng.one_in(2) {
+            // Much of the file is free, so a random offset often changes nothing.
+            let key = format!("lasting/{}", self.rng.below(LASTING_KEYS as u64));
+            let found = std::fs::read(&path)?.windows(key.len()).position(|bytes| bytes == key.as_bytes());
+            return Ok(found.map(|at| (path, at as u64)));
         }
         let end = used_bytes(&path)?.checked_sub(spared + 1);
         Ok(end.map(|end| (path, self.rng.between(0, end))))

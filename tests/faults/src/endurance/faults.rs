@@ -314,7 +314,7 @@ fn await_busy_member(site: &Site, aim: Aim, window_end: Time, rng: &mut SimRng) 
         };
         let found = site.journal().observed_since(since).find_map(find);
         if let Some((receiver, donor)) = found {
-            site.sleep(Duration::from_millis(rng.pick(&[0, 0, 50, 200, 600])));
+            site.sleep(Duration::from_millis(rng.pick(&[0, 0, 0, 50, 300])));
             return if aim == Aim::Busy {
                 Some(receiver)
             } else {

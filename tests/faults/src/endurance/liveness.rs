@@ -54,7 +54,9 @@ pub fn majorities(journal: &Journal, at: Time) -> Vec<Vec<u8>> {
     let spoils = |span: &&Span, hosts: &[u8]| match span.effect {
         Effect::Links => span.links.iter().any(|(from, to)| hosts.contains(from) && hosts.contains(to)),
         // The others can lead and serve with its vote.
-        Effect::DatabaseDamage if votes_in_quarantine(journal, span, at) => false,
+        Effect::DatabaseDamage if votes_in_quarantine(journal, span, at) && are_current(journal, hosts, span, at) => {
+            false
+        }
         _ => span.impairs() && span.hosts.iter().any(|host| hosts.contains(host)),
     };
     let subset = |bits: u32| -> Vec<u8> {
@@ -78,6 +80,15 @@ fn votes_in_quarantine(journal: &Journal, damage: &Span, at: Time) -> bool {
         _ => None,
     });
     is_voting == Some(true)
+}
+
+/// Whether the hosts have had no other fault since shortly before the damage. One that lags may need a snapshot, which a
+/// quarantined member cannot send.
+fn are_current(journal: &Journal, hosts: &[u8], damage: &Span, at: Time) -> bool {
+    let mut spans = journal
+        .spans_between(damage.from.saturating_sub(MAX_PAUSE), at)
+        .filter(|span| span.impairs());
+    !spans.any(|span| span.hosts.iter().any(|host| hosts.contains(host) && !damage.touches(*host)))
 }
 
 /// etcd keeps its leadership while it half works, and the previous release is not under test.
@@ -142,6 +153,7 @@ mod tests {
             .with(Span::new(Effect::Frozen, &[3]), 10..40)
             .seeing(5, 2, quarantined);
         assert_eq!(pause(&journal), 30);
+        assert_eq!(pause(&journal.clone().with(Span::new(Effect::Down, &[1]), 1..9)), 1);
         assert_eq!(pause(&journal.seeing(14, 2, Event::StopsForRepair)), 4);
     }
 
