@@ -230,6 +230,22 @@ mod tests {
     }
 
     #[test]
+    fn a_large_upload_removes_only_old_unfinished_files() {
+        let temp = tempfile::tempdir().unwrap();
+        let target = Target::open(&format!("file://{}", temp.path().display())).unwrap();
+        target.put("a/1", b"one").unwrap();
+        let [object, stale, recent] = ["1".to_owned(), format!("2{UNFINISHED}"), format!("3{UNFINISHED}")]
+            .map(|name| temp.path().join("a").join(name));
+        fs::write(&recent, "").unwrap();
+        let long_ago = std::time::SystemTime::now() - 2 * STALE_AGE;
+        for path in [&object, &stale] {
+            File::create(path).unwrap().set_modified(long_ago).unwrap();
+        }
+        drop(target.write("a/4", MIN_SWEEP_BYTES + 1).unwrap());
+        assert_eq!([object, stale, recent].map(|path| path.exists()), [true, false, true]);
+    }
+
+    #[test]
     fn invalid_urls_show_the_expected_form() {
         for invalid in ["/var/backups", "file://host/path", "ftp://host/path", "file"] {
             let error = Target::open(invalid).unwrap_err();

@@ -384,6 +384,20 @@ mod tests {
     use crate::uploader::testing::Member;
 
     #[test]
+    fn a_gap_in_the_wal_begins_a_history_that_links_to_the_last() {
+        let mut member = Member::new();
+        let first = member.uploader.current.unwrap();
+        (member.applied, member.wal.gone_before) = (100, 50);
+        assert_eq!(member.await_upload(), (100, 100));
+        member.finish();
+        (0..10).for_each(|_| member.step());
+        let histories = History::list_all(&member.target).unwrap();
+        assert_eq!(histories.len(), 2);
+        assert_eq!(histories[1].link_to(first).map(|link| link.relation), Some(Relation::Continues));
+        assert_eq!(histories[1].restorable(), Some(100));
+    }
+
+    #[test]
     fn a_member_whose_rank_falls_lists_the_target_again_before_it_begins_a_history() {
         let mut member = Member::new();
         let first = member.uploader.current.unwrap();

@@ -17,11 +17,16 @@ const STEP: Duration = Duration::from_millis(100);
 pub struct Wal {
     /// The first index of each read.
     pub reads: Vec<u64>,
+    /// The entries before this index are purged or corrupt.
+    pub gone_before: u64,
 }
 
 impl Log for Wal {
     fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         self.reads.push(first);
+        if first < self.gone_before {
+            return Err(LogError::Gone { before: self.gone_before });
+        }
         let entry = |index| Entry {
             r#type: Some(0),
             term: Some(2),
