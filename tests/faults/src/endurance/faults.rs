@@ -314,12 +314,12 @@ fn await_busy_member(site: &Site, aim: Aim, window_end: Time, rng: &mut SimRng) 
         };
         let found = site.journal().observed_since(since).find_map(find);
         if let Some((receiver, donor)) = found {
-            site.sleep(Duration::from_millis(rng.pick(&[0, 0, 0, 50, 300])));
-            return if aim == Aim::Busy {
-                Some(receiver)
-            } else {
-                donor.or(site.leader())
-            };
+            if aim == Aim::Source {
+                // The transfer of this small database takes only a moment.
+                return donor.or(site.leader());
+            }
+            site.sleep(Duration::from_millis(rng.pick(&[0, 0, 50, 200, 600])));
+            return Some(receiver);
         }
         std::thread::sleep(Duration::from_millis(10));
     }

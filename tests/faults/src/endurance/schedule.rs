@@ -58,7 +58,7 @@ const CALM_PERIOD: u64 = 4;
 /// each of those comes with a second fault that hits the repair or the join.
 const HEALING_WINDOW: u64 = 2;
 const HEALING_INTERVAL: Duration = Duration::from_secs(15);
-/// The procedures of a calm window. They restart no member.
+/// The procedures of those two windows. They restart no member.
 const CALM_KINDS: [Kind; 5] = [
     Kind::Compact,
     Kind::Defragment,
@@ -183,7 +183,8 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
         });
     }
     for kind in chosen {
-        if kind == Kind::StarvedMember || is_calm && !CALM_KINDS.contains(&kind) {
+        let is_left_out = is_calm || is_about_healing && !kind.is_fault();
+        if kind == Kind::StarvedMember || is_left_out && !CALM_KINDS.contains(&kind) {
             continue;
         }
         let mean_seconds = if kind.is_fault() {
