@@ -122,7 +122,9 @@ impl Uploader {
         let (polled_at, from) = self.segments.last_poll.unwrap_or((tracked.audited, last_first.unwrap_or(0)));
         let (now, timing) = (self.now, self.settings.timing);
         self.segments.is_active |= self.rank == 0;
-        if self.segments.run.as_ref().is_some_and(|run| now >= run.began + timing.merge) {
+        // Once another member has taken over, the run cannot grow, and waiting would only keep this member's WAL.
+        let is_over = |run: &Run| now >= run.began + timing.merge || run.last < end.index;
+        if self.segments.run.as_ref().is_some_and(is_over) {
             self.close_run(history);
         }
         // A history without its links would look unrelated to its parents.

@@ -34,6 +34,31 @@ fn after_a_backlog_segments_are_built_at_the_usual_interval() {
 }
 
 #[test]
+fn a_former_uploader_keeps_no_wal_for_its_last_merge() {
+    let mut member = Member::new();
+    member.applied = 2;
+    member.await_upload();
+    member.finish();
+    (member.applied, member.rank) = (5, 1);
+    let history = member.uploader.current.unwrap();
+    let end = member.uploader.histories[&history].end.unwrap();
+    let Ok((_, Request::Target(of_another_member))) =
+        member.uploader.encode(&mut member.wal, history, end, 5, MAX_SEGMENT_BYTES)
+    else {
+        panic!("no segment was built")
+    };
+    of_another_member.execute(&member.target).unwrap();
+    member.uploader.segments.is_active = false;
+    for _ in 0..100 {
+        member.step();
+        if member.upload.is_some() {
+            member.finish();
+        }
+    }
+    assert_eq!(member.uploader.needed_index(), 6);
+}
+
+#[test]
 fn a_segment_is_never_uploaded_before_one_that_failed() {
     for is_stored in [false, true] {
         let mut member = Member::new();
