@@ -306,7 +306,9 @@ fn listings() -> [Vec<Item>; 2] {
 
 pub fn edit_name(name: &mut String, rng: &mut FuzzRng<'_>) {
     let time = name.split('-').find(|field| field.ends_with('Z'));
-    if let Some(time) = time.filter(|_| rng.one_in(4)) {
+    if let Some(time) = time
+        && rng.one_in(4)
+    {
         let extreme = *rng.pick(&EXTREME_TIMES);
         *name = name.replace(time, extreme);
         return;

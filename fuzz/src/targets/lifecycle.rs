@@ -141,7 +141,9 @@ fn empty(name: &str) -> Status {
 
 /// Sends a status over the wire, with mutations. `None` if the receiver cannot decode it.
 fn transmit_status(mut status: Status, rng: &mut FuzzRng<'_>) -> Option<Status> {
-    if let Some(cluster) = status.cluster.as_mut().filter(|_| rng.one_in(2)) {
+    if let Some(cluster) = &mut status.cluster
+        && rng.one_in(2)
+    {
         rng.edit(|rng| match rng.below(8) {
             0 => cluster.cluster_id = ClusterId(rng.near_or_boundary(cluster.cluster_id.0)),
             1 => status.member = Some(rng.pick(&formed().members).id()),

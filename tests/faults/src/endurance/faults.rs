@@ -7,7 +7,7 @@ use anyhow::ensure;
 use api::pb::etcdserverpb as pb;
 use sim::cluster::SimRng;
 use testkit::member::Signal;
-use testkit::network::{CLIENTS, Link, namespace};
+use testkit::network::{CLIENTS, Link};
 
 use super::host::{initial_cluster, member_spec};
 use super::journal::{Effect, Event, Span, Time};
@@ -188,8 +188,7 @@ impl<'a> Injection<'a> {
         let log = stranger.log_text();
         ensure!(
             !log.contains("added a learner") && !log.contains("joining the running cluster"),
-            "two clusters have mixed at the reused address of {}:\n{log}",
-            namespace(host)
+            "two clusters have mixed at the reused address of m{host}:\n{log}"
         );
         Ok(())
     }
