@@ -33,7 +33,8 @@ pub(crate) struct Peer {
     note_streams: Arc<()>,
     path_check_due: Arc<Notify>,
     have_parts_failed: Arc<AtomicBool>,
-    stop: watch::Sender<bool>,
+    /// Ends the running snapshot transfer, when it changes or closes.
+    end_transfer: watch::Sender<()>,
     _tasks: [Task; 3],
 }
 
@@ -72,7 +73,7 @@ impl Peer {
             status,
             msgapp: Arc::new(StreamWriter::new(StreamKind::MsgApp)),
             message,
-            stop: watch::Sender::new(false),
+            end_transfer: watch::Sender::new(()),
         }
     }
 
@@ -128,14 +129,16 @@ impl Peer {
         self.message.flush(&self.shared, self.id);
     }
 
+    /// Ends any earlier transfer. It is from an earlier term, so the peer would discard it.
     pub fn snapshot_sender(&self) -> SnapshotSender {
+        self.end_transfer.send_replace(());
         SnapshotSender {
             shared: self.shared.clone(),
             peer: self.id,
             urls: self.urls.clone(),
             status: self.status.clone(),
             have_parts_failed: self.have_parts_failed.clone(),
-            stop: self.stop.subscribe(),
+            end: self.end_transfer.subscribe(),
         }
     }
 
@@ -159,7 +162,6 @@ impl Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        self.stop.send_replace(true);
         self.msgapp.close();
         self.message.close();
     }

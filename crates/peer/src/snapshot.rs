@@ -155,8 +155,8 @@ pub(crate) struct SnapshotSender {
     pub status: Arc<Status>,
     /// The last transfer failed because its parts did not arrive, so the next one is a single stream, as in etcd.
     pub have_parts_failed: Arc<AtomicBool>,
-    /// Becomes true, or closes, when the peer is removed.
-    pub stop: watch::Receiver<bool>,
+    /// Changes when a newer transfer begins, and closes when the peer is removed.
+    pub end: watch::Receiver<()>,
 }
 
 impl SnapshotSender {
@@ -172,10 +172,10 @@ impl SnapshotSender {
         ];
         self.shared.log(Level::Info, "sending database snapshot", &fields);
         self.shared.metrics.snapshot_send_started(self.peer);
-        let mut stop = self.stop.clone();
+        let mut end = self.end.clone();
         let sent = tokio::select! {
             sent = self.post(message, image) => sent,
-            _ = stop.wait_for(|stop| *stop) => Err(io::Error::other("stopped").into()),
+            _ = end.changed() => Err(io::Error::other("stopped").into()),
         };
         let host = &self.shared.host;
         match sent {

@@ -191,7 +191,8 @@ impl Transport {
     }
 
     /// Sends a MsgSnap and its image in the background, and reports the outcome through [`Host::report_snapshot`].
-    /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running.
+    /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running. An earlier transfer to that
+    /// peer fails.
     pub fn send_snapshot(&self, message: Message, image: Image) {
         let to = MemberId(message.to());
         let sender = self.members.read().peers.get(&to.0).map(Peer::snapshot_sender);

@@ -160,7 +160,7 @@ impl Replicator {
         if let Some(ended) = in_flight.iter().position(|receiver| *receiver == member.0) {
             in_flight.swap_remove(ended);
         }
-        // A transfer can outlast its term, and then fails because the next one replaces it at the receiver. If Raft took
+        // A transfer can outlast its term, and then fails because the next one replaces it. If Raft took
         // that for a failure of the new transfer, it would begin a third one, which would replace the second, and so on.
         if !received && in_flight.contains(&member.0) {
             return;

@@ -92,10 +92,15 @@ fn snapshot_over_limit_or_to_unknown_peer_fails_at_once() {
         let members = cluster(2).await;
         let (sender, receiver) = (&members[0], &members[1]);
         let mut writers = Vec::new();
-        for _ in 0..16 {
+        let mut others = Vec::new();
+        for id in 100..116 {
+            let other = Member::start(id).await;
+            sender.add_peer(&other);
+            other.add_peer(sender);
             let (writer, image) = image(1);
             writers.push(writer);
-            sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), image);
+            sender.transport.send_snapshot(snapshot_message(sender.id, other.id), image);
+            others.push(other);
         }
         assert!(sender.recorder.snapshot_reports.lock().is_empty());
         sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), image(1).1);
@@ -109,6 +114,23 @@ fn snapshot_over_limit_or_to_unknown_peer_fails_at_once() {
         .await;
         sender.transport.send_snapshot(snapshot_message(sender.id, MemberId(9)), image(1).1);
         assert_eq!(sender.recorder.snapshot_reports.lock().last(), Some(&(MemberId(9), false)));
+    });
+}
+
+/// Raft waits for both transfers, and the earlier one may hang for minutes.
+#[test]
+fn a_new_transfer_ends_the_earlier_one_to_that_peer() {
+    run(async {
+        let members = cluster(2).await;
+        let (sender, receiver) = (&members[0], &members[1]);
+        let (_hung, earlier) = image(1);
+        sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), earlier);
+        let (writer, newer) = image(1);
+        sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), newer);
+        assert!(!outcome(sender).await);
+        writer.write(Bytes::from_static(b"x")).await.unwrap();
+        drop(writer);
+        assert!(outcome(sender).await);
     });
 }
 
