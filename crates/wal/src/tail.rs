@@ -55,8 +55,25 @@ impl Tail {
     /// # Errors
     /// `FileNotFound` if the segment was purged, `Gap` if a snapshot replaced the entries, corruption, or an I/O error.
     pub fn read(&mut self, applied: (u64, u64), max_bytes: usize) -> Result<Vec<Entry>, WalError> {
-        let (mut records, segments) = self.open_records()?;
         let mut buffer = EntryBuffer::new(self.next, max_bytes);
+        self.fill(&mut buffer, applied)?;
+        Ok(self.take_committed(buffer))
+    }
+
+    /// Like [`Tail::read`], but first returns the committed entries that precede an error.
+    ///
+    /// # Errors
+    /// As for [`Tail::read`], if there is no such entry. A repetition then reads the same bytes.
+    pub fn read_until_error(&mut self, applied: (u64, u64), max_bytes: usize) -> Result<Vec<Entry>, WalError> {
+        let mut buffer = EntryBuffer::new(self.next, max_bytes);
+        match self.fill(&mut buffer, applied) {
+            Err(error) if !buffer.has_committed() => Err(error),
+            _ => Ok(self.take_committed(buffer)),
+        }
+    }
+
+    fn fill(&self, buffer: &mut EntryBuffer, applied: (u64, u64)) -> Result<(), WalError> {
+        let (mut records, segments) = self.open_records()?;
         loop {
             let record = match records.next() {
                 Ok(Some(record)) => record,
@@ -90,12 +107,16 @@ impl Tail {
                 break;
             }
         }
+        Ok(())
+    }
+
+    fn take_committed(&mut self, buffer: EntryBuffer) -> Vec<Entry> {
         let entries = buffer.into_committed();
         if let Some((last, cursor)) = entries.last() {
             self.next = last.index.unwrap_or(0) + 1;
             self.cursor = Some(*cursor);
         }
-        Ok(entries.into_iter().map(|(entry, _)| entry).collect())
+        entries.into_iter().map(|(entry, _)| entry).collect()
     }
 
     /// Opens the WAL at the cursor, or at the start of the segment that holds the next entry.

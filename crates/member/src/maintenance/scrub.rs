@@ -45,10 +45,6 @@ fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
     Progress::Damaged(Quarantine::new(evidence, detail))
 }
 
-fn is_read_error(error: &WalError) -> bool {
-    matches!(error, WalError::Disk { call: "read", source, .. } if world::is_io_error(source))
-}
-
 impl Scrub {
     pub fn new(disk: &DynDisk, snap_dir: &Path, wal_dir: &Path) -> Scrub {
         Scrub {
@@ -87,13 +83,10 @@ impl Scrub {
                 // A snapshot has replaced the entries meanwhile.
                 _ if tail.next_index() <= member.progress.recorded_snapshot() => Ok(database),
                 Ok(_) => Err(damaged(Evidence::Wal, format!("the WAL lacks entry {}", tail.next_index()))),
-                Err(error) if is_read_error(&error) => {
-                    let mut again = Tail::new(&self.disk, &self.wal_dir, tail.next_index());
-                    match again.read((applied.0, term.0), STEP_BYTES) {
-                        Err(again) if is_read_error(&again) => Err(damaged(Evidence::Wal, again)),
-                        _ => Err(Progress::Unreadable(error.to_string())),
-                    }
-                }
+                Err(error) if error.is_read_error() => match tail.read((applied.0, term.0), STEP_BYTES) {
+                    Err(again) if again.is_read_error() => Err(damaged(Evidence::Wal, again)),
+                    _ => Err(Progress::Unreadable(error.to_string())),
+                },
                 Err(error @ WalError::Disk { .. }) => Err(Progress::Unreadable(error.to_string())),
                 Err(error) => Err(damaged(Evidence::Wal, error)),
             },

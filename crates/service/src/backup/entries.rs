@@ -55,41 +55,22 @@ impl WalEntries {
         }
     }
 
-    fn classify(&self, error: WalError, first: u64) -> LogError {
-        let names = || wal::segments(&self.disk, &self.dir).unwrap_or_default();
-        let before = match error {
-            // A snapshot from the leader has replaced the entries.
-            WalError::Gap { index, .. } => index,
-            WalError::FileNotFound { .. } => names().first().map_or(0, |name| name.index),
-            // A repair of the WAL starts a new segment, and the corrupt one never becomes readable. A retry would keep
-            // this member from backing up, and its hold would keep that segment.
-            error => match names().iter().find(|name| name.index > first) {
-                Some(next) if self.is_damage(&error, first) => next.index,
-                _ => return LogError::Io(error.to_string()),
-            },
-        };
-        let before = before.max(first + 1);
-        LogError::Gone { before }
-    }
-
-    /// As for the scrubber, a read error counts if it repeats.
-    fn is_damage(&self, error: &WalError, first: u64) -> bool {
-        let WalError::Disk { source, .. } = error else { return true };
-        let (index, term, _) = self.progress.position();
-        world::is_io_error(source) && Tail::new(&self.disk, &self.dir, first).read((index.0, term.0), 1).is_err()
-    }
-}
-
-impl Log for WalEntries {
-    fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
-        let (index, term, _) = self.progress.position();
+    /// `applied` is the index and term of an entry that this member has applied.
+    fn read_committed(
+        &mut self,
+        applied: (u64, u64),
+        first: u64,
+        last: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, LogError> {
         let mut reader = self.take_reader(first);
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while reader.next_index() <= last && bytes < max_bytes {
             if reader.buffered.is_empty() {
-                match reader.tail.read((index.0, term.0), max_bytes - bytes) {
+                let mut read = || reader.tail.read_until_error(applied, max_bytes - bytes);
+                match read().or_else(|error| if error.is_read_error() { read() } else { Err(error) }) {
                     Ok(read) => reader.buffered.extend(read),
-                    Err(error) if entries.is_empty() => return Err(self.classify(error, first)),
+                    Err(error) if entries.is_empty() => return Err(self.classify(&error, first)),
                     // The next read reports it.
                     Err(_) => break,
                 }
@@ -101,25 +82,53 @@ impl Log for WalEntries {
         self.readers.push(reader);
         if entries.is_empty() { Err(LogError::NotYet) } else { Ok(entries) }
     }
+
+    fn classify(&self, error: &WalError, first: u64) -> LogError {
+        let names = || wal::segments(&self.disk, &self.dir).unwrap_or_default();
+        let before = match error {
+            // A snapshot from the leader has replaced the entries.
+            WalError::Gap { index, .. } => *index,
+            WalError::FileNotFound { .. } => names().first().map_or(0, |name| name.index),
+            WalError::Disk { .. } if !error.is_read_error() => return LogError::Io(error.to_string()),
+            // A repair of the WAL starts a new segment, and the damaged one never becomes readable. A retry would keep
+            // this member from backing up, and its hold would keep that segment.
+            _ => match names().iter().find(|name| name.index > first) {
+                Some(next) => next.index,
+                None => return LogError::Io(error.to_string()),
+            },
+        };
+        let before = before.max(first + 1);
+        LogError::Gone { before }
+    }
+}
+
+impl Log for WalEntries {
+    fn read(&mut self, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
+        let (index, term, _) = self.progress.position();
+        self.read_committed((index.0, term.0), first, last, max_bytes)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use api::pb::raftpb::HardState;
+    use world::sim::SimDisk;
 
     use super::*;
 
-    /// A repair of the WAL starts a new segment, and leaves the corrupt one to the backup's hold.
-    #[test]
-    fn the_entries_of_a_corrupt_older_segment_are_gone() {
-        let dir = tempfile::tempdir().unwrap();
-        let (disk, wal_dir): (DynDisk, _) = (Arc::new(world::os::OsDisk::without_sync()), dir.path().join("wal"));
-        let mut wal = wal::Wal::create(&disk, &wal_dir, b"metadata").unwrap();
-        let append = |wal: &mut wal::Wal, index: u64| {
+    const DIR: &str = "/wal";
+
+    /// Writes three segments of three entries each, which are larger than a reader's buffer.
+    fn three_segments() -> (SimDisk, WalEntries) {
+        let disk = SimDisk::new();
+        let mut wal = wal::Wal::create(&disk.dyn_disk(), Path::new(DIR), b"metadata").unwrap();
+        for index in 1..=9 {
             let entry = Entry {
                 term: Some(1),
                 index: Some(index),
-                data: Some(format!("write {index}").into()),
+                data: Some(vec![7; 1 << 20].into()),
                 ..Entry::default()
             };
             let hard_state = HardState {
@@ -132,17 +141,49 @@ mod tests {
                 hard_state: Some(&hard_state),
             };
             wal.append(&batch).and_then(|()| wal.sync()).unwrap();
-        };
-        (1..=3).for_each(|index| append(&mut wal, index));
+            if index == 3 || index == 6 {
+                wal.start_segment().unwrap();
+            }
+        }
+        let entries = WalEntries::new(disk.dyn_disk(), DIR.into(), Arc::default());
+        (disk, entries)
+    }
 
-        let path = wal_dir.join(wal::segments(&disk, &wal_dir).unwrap()[0].to_string());
-        let mut bytes = std::fs::read(&path).unwrap();
-        let at = bytes.windows(7).position(|text| text == b"write 1").unwrap();
-        bytes[at] ^= 1;
-        std::fs::write(path, bytes).unwrap();
+    fn segment(disk: &SimDisk, number: usize) -> wal::SegmentName {
+        wal::segments(&disk.dyn_disk(), Path::new(DIR)).unwrap()[number]
+    }
 
-        let mut entries = WalEntries::new(disk, wal_dir, Arc::default());
-        let before = wal.start_segment().unwrap();
-        assert_eq!(entries.read(2, 3, 1 << 20), Err(LogError::Gone { before }));
+    /// Reads as the uploader does, and returns the last index that it got before the first error.
+    fn read_until_error(entries: &mut WalEntries) -> (u64, LogError) {
+        let mut last = 0;
+        loop {
+            match entries.read_committed((9, 1), last + 1, 9, usize::MAX) {
+                Ok(read) => last = read.last().unwrap().index(),
+                Err(error) => return (last, error),
+            }
+        }
+    }
+
+    /// A repair of the WAL starts a new segment, and leaves the corrupt one to the backup's hold.
+    #[test]
+    fn only_the_entries_from_the_damage_to_the_next_segment_are_gone() {
+        let (disk, mut entries) = three_segments();
+        disk.flip_bits(&Path::new(DIR).join(segment(&disk, 1).to_string()), 5 << 19, 1);
+        let (last, error) = read_until_error(&mut entries);
+        let before = segment(&disk, 2).index;
+        assert!(last >= 4, "entry {} precedes the damage", last + 1);
+        assert_eq!(error, LogError::Gone { before });
+    }
+
+    #[test]
+    fn a_read_error_counts_as_damage_only_if_it_repeats() {
+        const EIO: i32 = 5;
+        for repeats in [false, true] {
+            let (disk, mut entries) = three_segments();
+            (1..=1 + u64::from(repeats)).for_each(|read| disk.fault_read_at(disk.reads() + read, EIO));
+            let before = segment(&disk, 1).index;
+            let expected = if repeats { Err(LogError::Gone { before }) } else { Ok(9) };
+            assert_eq!(entries.read_committed((9, 1), 1, 9, usize::MAX).map(|read| read.len()), expected);
+        }
     }
 }
