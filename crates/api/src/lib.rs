@@ -28,6 +28,9 @@ pub const STARTING_MARK: &str = "starting=true";
 
 /// In each response of a process that has no member, with the name of its state. The body of a 503 says why it waits.
 pub const STATE_HEADER: &str = "quorate-state";
+/// In the error of a follower that cannot forward a request with the caller's credentials.
+pub const ASK_THE_LEADER: &str = "send the request to the leader";
+
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 

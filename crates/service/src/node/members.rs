@@ -299,7 +299,10 @@ impl Node {
 /// The error when the leader rejects a promotion that had no token. A retry through this member cannot succeed.
 fn certificate_not_forwardable(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
-    let text = format!("etcdserver: a client certificate cannot be forwarded; send the request to the leader ({urls})");
+    let text = format!(
+        "etcdserver: a client certificate cannot be forwarded; {} ({urls})",
+        api::ASK_THE_LEADER
+    );
     Status::new(Code::PermissionDenied, text)
 }
 
