@@ -487,3 +487,26 @@ async fn a_restored_nospace_alarm_is_cleared() {
     };
     until(async || ensure(alarms().await.is_empty(), "the alarm stays"), || member.log_text()).await;
 }
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn needs_mount_a_target_in_a_containers_own_file_system_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let layers = crate::disk::Mount::new(dir.path().join("layers"), "64m");
+    let [lower, upper, work, root] = ["lower", "upper", "work", "root"].map(|name| {
+        fs::create_dir(layers.0.join(name)).unwrap();
+        layers.0.join(name).display().to_string()
+    });
+    let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+    let mount = ["-t", "overlay", "-o", &options, "overlay", &root];
+    assert!(std::process::Command::new("mount").args(mount).status().unwrap().success());
+    let _overlay = crate::disk::Mount(root.clone().into());
+    let member = MemberSpec::new(dir.path())
+        .with(&[&format!("--backup-to=file://{root}/backup")])
+        .start();
+    let is_reported = async || {
+        let value = crate::requests::metric(&member.endpoint, "quorate_backup_ephemeral");
+        ensure(value == Some(1), "the metric is not 1")
+    };
+    until(is_reported, || member.log_text()).await;
+}

@@ -9,6 +9,7 @@ mod providers;
 mod transport;
 
 use std::io::{self, Read, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use url::Url;
@@ -186,6 +187,12 @@ impl Target {
 
     pub fn store(&self) -> &dyn Store {
         &*self.store
+    }
+
+    /// The directory of a `file://` target.
+    pub fn directory(&self) -> Option<PathBuf> {
+        let url = Url::parse(&self.url).ok()?;
+        if url.scheme() == "file" { url.to_file_path().ok() } else { None }
     }
 
     /// Whether `text` looks like a target's URL rather than a file name.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::Target;
 use config::Config;
 use tokio::task::spawn_blocking;
 
@@ -37,10 +38,12 @@ pub fn start(node: &Arc<Node>, config: &Config) {
     node.metrics().memory_oom_kills.set(host::oom_kills() as i64);
     tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
     tokio::spawn(sample_disk(node.clone(), "wal", config.wal_dir_path()));
-    if let Some(url) = compat::url::parse(&config.backup_to).ok().filter(|url| url.scheme == "file") {
-        let node = node.clone();
-        spawn_blocking(move || node.metrics().backup_ephemeral.set(is_overlay(Path::new(&url.path)).into()));
-    }
+    let (node, target) = (node.clone(), config.backup_to.clone());
+    spawn_blocking(move || {
+        if let Some(directory) = Target::open(&target).ok().and_then(|target| target.directory()) {
+            node.metrics().backup_ephemeral.set(is_overlay(&directory).into());
+        }
+    });
 }
 
 fn is_overlay(path: &Path) -> bool {
