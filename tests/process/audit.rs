@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use http2::Metadata;
 use http2::client::Client;
 use serde_json::{Value, json};
+use telemetry::log::Rotation;
 
 use crate::requests::{DELETE, GRANT, TXN, delete, metric, put, send, txn_with_false_compare};
 use crate::{auth, tls};
@@ -382,4 +383,31 @@ async fn needs_mount_a_full_audit_disk_fails_no_write_and_tears_no_line() {
     put_many(&member, 100).await;
     member.terminate();
     assert_eq!(count_records(&read_records(&path)), [written + 100, dropped]);
+}
+
+/// As with a container's `subPath`. If the copy has no room, the file keeps its lines.
+#[test]
+#[ignore = "needs permission to mount"]
+fn needs_mount_a_file_that_is_mounted_alone_is_copied_and_truncated() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = crate::disk::Mount::new(dir.path().join("disk"), "64k");
+    let (source, path) = (dir.path().join("source"), disk.0.join("audit.log"));
+    std::fs::write(&path, "").unwrap();
+    std::fs::write(&source, "").unwrap();
+    let bound = std::process::Command::new("mount").arg("--bind").args([&source, &path]).status();
+    assert!(bound.unwrap().success());
+    let _mount = crate::disk::Mount(path.clone());
+    let others = || {
+        let paths = std::fs::read_dir(&disk.0).unwrap().map(|entry| entry.unwrap().path());
+        Vec::from_iter(paths.filter(|other| *other != path).map(|other| std::fs::read(other).unwrap()))
+    };
+
+    let too_large = vec![b'x'; 100 << 10];
+    std::fs::write(&path, &too_large).unwrap();
+    Rotation::default().rotate(&path).unwrap_err();
+    assert_eq!((std::fs::read(&source).unwrap(), others()), (too_large, vec![]));
+
+    std::fs::write(&path, "full").unwrap();
+    Rotation::default().rotate(&path).unwrap();
+    assert_eq!((std::fs::read(&source).unwrap(), others()), (vec![], vec![b"full".to_vec()]));
 }

@@ -68,6 +68,7 @@ fn main() {
     replaces_a_member();
     a_promotion_with_only_a_certificate_finds_the_leader();
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits();
+    an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member);
     diagnose::check();
     quota::check();
     renews_at_the_next_endpoint_when_a_member_is_paused();
@@ -104,7 +105,24 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
     holder.wait().unwrap();
 }
 
-/// Two separate members with the same lease ID and different TTLs show which one renews.
+fn an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member: &Member) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("snapshot.db");
+    std::fs::write(&file, "earlier").unwrap();
+    let count_files = || std::fs::read_dir(dir.path()).unwrap().count();
+    member.signal(Signal::STOP);
+    for (timeout, is_interrupted) in [("--command-timeout=100ms", false), ("--command-timeout=1h", true)] {
+        let mut saving = begin(member, &["snapshot", "save", "--dial-timeout=0", timeout, file.to_str().unwrap()]);
+        if is_interrupted {
+            while count_files() < 2 {}
+            Command::new("kill").arg(saving.id().to_string()).status().unwrap();
+        }
+        assert!(!saving.wait().unwrap().success());
+        assert_eq!((count_files(), std::fs::read(&file).unwrap()), (1, b"earlier".to_vec()));
+    }
+    member.signal(Signal::CONT);
+}
+
 fn warns_of_a_snapshot_without_a_quorum_only_with_early_commits() {
     for flags in [&[][..], &[("feature-gates", "EarlyCommit=true")]] {
         let dir = tempfile::tempdir().unwrap();
@@ -121,6 +139,7 @@ fn warns_of_a_snapshot_without_a_quorum_only_with_early_commits() {
     }
 }
 
+/// Two separate members with the same lease ID and different TTLs show which one renews.
 fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).start());

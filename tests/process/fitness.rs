@@ -6,7 +6,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::health::health_check_response::ServingStatus;
 use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
 
-use testkit::cluster::{Cluster, RANGE};
+use testkit::cluster::{Cluster, PUT, RANGE};
 use testkit::member::MemberSpec;
 use testkit::requests::http;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
@@ -184,4 +184,46 @@ fn invalid_placement_flags_are_rejected() {
         assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
         assert!(member.log_text().contains(message), "{}", member.log_text());
     }
+}
+
+/// The metadata of clientv3.
+fn as_go_client() -> http2::Metadata {
+    let mut metadata = http2::Metadata::new();
+    metadata.push("user-agent", "grpc-go/1.75.0");
+    metadata.push("client-api-version", "3.7");
+    metadata
+}
+
+#[tokio::test]
+async fn an_isolated_member_ends_a_go_clients_watch_and_refuses_its_write_unprocessed() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "key", "value").await;
+    let client = cluster.client(0).await.unwrap();
+    client.wait_for_preface().await.unwrap();
+    let mut metadata = as_go_client();
+    metadata.push("hasleader", "true");
+    let (requests, mut responses) = client.stream("/etcdserverpb.Watch/Watch", &metadata, None).unwrap();
+    let create = pb::WatchCreateRequest {
+        key: "other".into(),
+        ..Default::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    };
+    requests.send(http2::Encoded::message(&request)).await.unwrap();
+    responses.message().await.unwrap();
+    isolate_first(&cluster).await;
+    // Which of the two it is depends on whether the member has stepped aside by then.
+    let end = responses.message().await.unwrap_err().message;
+    assert!(end == "etcdserver: no leader" || end.contains("REFUSED_STREAM"), "{end}");
+
+    let is_unready = async || ensure(get(&cluster, 0, "/readyz/fitness").contains("no-quorum"), "it is ready");
+    until(is_unready, || cluster.log(0)).await;
+    let put = http2::Encoded::message(&crate::requests::put("key", "lost"));
+    let written = client.unary(PUT, &as_go_client(), None, put).await;
+    assert!(written.unwrap_err().unprocessed);
+    [1, 2].into_iter().for_each(|index| cluster.thaw(index));
+    cluster.put(0, "later", "value").await;
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("value"));
 }

@@ -509,3 +509,23 @@ async fn a_member_that_loses_its_checksums_in_quarantine_serves_no_keys_until_it
     wait_for_line(&cluster, 2, REPAIRED).await;
     assert_eq!(cluster.get(2, "setting", false).await, Some(setting()));
 }
+
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn needs_mount_a_database_on_its_own_file_system_is_set_aside_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    stop(&mut cluster, 2);
+    let (snap_dir, moved) = (cluster.specs[2].data.join("member/snap"), dir.path().join("moved"));
+    fs::rename(&snap_dir, &moved).unwrap();
+    let _mount = crate::disk::Mount::new(snap_dir.clone(), "2g");
+    for entry in fs::read_dir(moved).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), snap_dir.join(entry.file_name())).unwrap();
+    }
+    damage(&cluster.specs[2]).await;
+    cluster.restart(2);
+    wait_for_line(&cluster, 2, REPAIRED).await;
+    assert_eq!(cluster.get(2, "setting", false).await, Some(setting()));
+    assert!(snap_dir.join("damaged/db").exists());
+}

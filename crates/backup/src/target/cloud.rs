@@ -257,3 +257,23 @@ impl Drop for PendingUpload {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[test]
+    fn only_the_named_objects_are_removed_and_a_missing_one_is_no_error() {
+        let cloud = Cloud::new(Box::new(InMemory::new()), "backups".into(), None);
+        let names = ["h/a", "h/ab", "h/b", "h/c"];
+        for name in names {
+            let path = cloud.0.path(name).unwrap();
+            cloud.0.wait(cloud.0.store.put(&path, "data".into())).unwrap();
+        }
+        cloud.remove("h/a").unwrap();
+        cloud.remove_all(&["h/a", "h/b"].map(String::from)).unwrap();
+        assert_eq!(names.map(|name| cloud.read(name).is_ok()), [false, true, false, true]);
+    }
+}

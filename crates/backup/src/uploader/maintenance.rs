@@ -277,3 +277,29 @@ fn deletion_order(parent: &Tracked) -> Vec<String> {
     });
     files
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::History;
+    use crate::uploader::testing::Member;
+
+    #[test]
+    fn a_gap_that_the_wal_cannot_fill_is_followed_by_a_snapshot() {
+        let mut member = Member::new();
+        for applied in 2..=4 {
+            member.applied = applied;
+            member.await_upload();
+            member.finish();
+        }
+        let name = member.uploader.current.unwrap();
+        let history = |member: &Member| History::of(name, &member.target.list(&name.to_string(), "").unwrap());
+        let lost = history(&member).segments.into_iter().find(|segment| segment.first == 3).unwrap();
+        member.target.store().remove(&format!("{name}/{}", lost.file)).unwrap();
+        member.wal.gone_before = 4;
+        member.restart(Duration::ZERO);
+        (0..1000).for_each(|_| member.step());
+        assert_eq!(member.uploader.maintenance.abandoned, [3].into());
+        assert_eq!(history(&member).snapshots.last().unwrap().index, 4);
+    }
+}

@@ -1,13 +1,14 @@
 //! Kills a restore, or cuts its power, at every disk call. A member that starts on the result must refuse, have all
-//! data, or start empty as if no restore had begun.
+//! data, or start empty as if no restore had begun. A command that fails must remove what it has written.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use etcdutl::defrag::defrag;
 use etcdutl::log;
 use etcdutl::restore::restore;
 use member::bootstrap::{self, Config};
-use world::sim::{Fault, SimDisk};
+use world::sim::{ENOSPC, Fault, SimDisk};
 use world::{DynDisk, OpenMode};
 
 use crate::fixtures::{restore_request, snapshot};
@@ -81,4 +82,47 @@ fn interrupted_restore_never_starts_with_partial_data() {
         }
     }
     assert!(refused > 10, "only {refused} restores were interrupted midway");
+}
+
+/// Everything below `dir`, as paths and sizes.
+fn tree(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, usize)> {
+    let mut found = Vec::new();
+    for entry in disk.dyn_disk().list(dir).unwrap() {
+        let path = dir.join(entry.name);
+        if entry.is_dir {
+            found.extend(tree(disk, &path));
+        }
+        found.push((path.clone(), disk.read_file(&path).map_or(0, |bytes| bytes.len())));
+    }
+    found
+}
+
+#[test]
+fn a_restore_that_runs_out_of_space_removes_only_its_own_files() {
+    let mut request = restore_request(Path::new("/data/saved.db"), Path::new(DATA_DIR));
+    request.wal_dir = Some("/data/wal".into());
+    for at in 1.. {
+        let disk = new_disk();
+        let before = tree(&disk, Path::new("/"));
+        disk.fault_at(disk.calls() + at, Fault::Errno(ENOSPC));
+        if restore(&disk.dyn_disk(), &request, log::nowhere).is_ok() && at > 20 {
+            return;
+        }
+        if !disk.dyn_disk().exists(&Path::new(DATA_DIR).join("member/snap/db")).unwrap() {
+            assert_eq!(tree(&disk, Path::new("/")), before, "after a failure of call {at}");
+        }
+    }
+}
+
+#[test]
+fn a_defragmentation_that_runs_out_of_space_leaves_the_database_and_no_copy() {
+    let disk = new_disk();
+    assert!(restore_on(&disk.dyn_disk()));
+    let before = tree(&disk, Path::new(DATA_DIR));
+    disk.set_free_bytes(Some(16 << 10));
+    let failure = defrag(&disk.dyn_disk(), Path::new(DATA_DIR), log::nowhere).unwrap_err();
+    assert!(failure.text.to_lowercase().contains("no space left"), "{failure}");
+    assert_eq!(tree(&disk, Path::new(DATA_DIR)), before);
+    disk.set_free_bytes(None);
+    assert_eq!(start(&disk.dyn_disk()), Start::Restored);
 }

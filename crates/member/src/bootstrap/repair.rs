@@ -179,3 +179,23 @@ pub(crate) fn install_verified(
     file.take_received(index).map_err(failed)?;
     files.finish_repair().map_err(failed)
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_that_is_no_database_replaces_nothing() {
+        let (disk, config) = (SimDisk::new(), Config::single("m0", "/data".into(), "", ""));
+        disk.dyn_disk().create_dir_all(&config.snap_dir(), 0o700).unwrap();
+        disk.install_file(&config.db_path(), b"damaged").unwrap();
+        let mut received = ReceivedDatabase::begin(&disk.dyn_disk(), config.snap_dir(), 7, 1).unwrap();
+        received.write(b"no database").unwrap();
+        let (image, found) = (Incoming::new(Default::default()), Quarantine::new(Evidence::Database, "a test"));
+        let error = install(&disk.dyn_disk(), &config, (&image, received), &found, Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("cannot be used"), "{error}");
+        assert_eq!(disk.read_file(&config.db_path()).unwrap(), b"damaged");
+    }
+}

@@ -163,3 +163,21 @@ pub fn drop_obsolete_segments(disk: &DynDisk, wal_dir: &Path, keep: usize) -> Re
         None => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::{EIO, Fault, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn a_failure_to_set_the_data_aside_names_the_directory() {
+        let disk = SimDisk::new();
+        let config = Config::single("m0", "/data".into(), "", "");
+        disk.dyn_disk().create_dir_all(&config.member_dir(), 0o700).unwrap();
+        disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
+        let task = Task::SetAside(Quarantine::new(Evidence::Wal, "a test"));
+        let event = Storage::new(&disk.dyn_disk(), &config).run(task, Duration::ZERO);
+        assert!(matches!(&event, Event::Done(Err(text)) if text.contains("/data")), "{event:?}");
+    }
+}

@@ -266,4 +266,17 @@ mod tests {
         );
         assert_eq!(plan_for("aDD", |it| it.since_last_repair = Some(REPEAT_WINDOW)), Ok(2));
     }
+
+    #[test]
+    fn a_member_with_its_wal_is_repaired_and_one_without_joins_again() {
+        let attempt = |has_log, is_allowed| Attempt {
+            is_open: false,
+            has_log,
+            may_repair: is_allowed,
+            may_join: is_allowed,
+        };
+        assert_eq!(Remedy::choose(Evidence::Database, attempt(true, true)), Remedy::ReplaceDatabase);
+        assert_eq!(Remedy::choose(Evidence::Database, attempt(false, true)), Remedy::JoinAgain);
+        assert_eq!(Remedy::choose(Evidence::Wal, attempt(true, false)), Remedy::None);
+    }
 }
