@@ -111,6 +111,8 @@ pub enum Event {
     Replaced,
     Joins,
     ReceivesSnapshot,
+    /// The receiver has accepted it.
+    SentSnapshot,
     /// It has had too many WAL segments for two purges in a row, and has deleted none.
     KeepsWal,
     Waits(String),

@@ -70,6 +70,7 @@ fn parse(host: u8, line: &str) -> Option<(u8, Event)> {
         }
         "joining the running cluster" => Event::Joins,
         "receiving database snapshot" => Event::ReceivesSnapshot,
+        "sent database snapshot" => Event::SentSnapshot,
         "waiting to join a cluster"
         | "waiting to be promoted"
         | "waiting to repair this member"

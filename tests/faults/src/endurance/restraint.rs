@@ -134,7 +134,17 @@ impl Context<'_> {
         let delays = |span: &&Span| span.effect == Effect::Links || DISK_FAULTS.contains(&span.effect);
         let delayed = self.journal.spans_between(from, self.seen.at).filter(delays);
         let delay: Duration = delayed.map(|span| span.until.min(self.seen.at) - span.from.max(from)).sum();
-        delay > MAX_PURGE_TIME / 2 || self.has(&DAMAGE) || self.has(&[Effect::NoSpace])
+        delay > MAX_PURGE_TIME / 2 || self.has(&DAMAGE) || self.has(&[Effect::NoSpace]) || self.has_slow_receiver()
+    }
+
+    /// A member with a nearly full disk may accept a small snapshot, and then catch up a little between its exits.
+    fn has_slow_receiver(&self) -> bool {
+        let earlier = self.journal.observed_since(Time::ZERO).filter(|seen| seen.at <= self.seen.at);
+        let mut transfers = earlier.filter(|seen| matches!(seen.event, Event::ReceivesSnapshot | Event::SentSnapshot));
+        transfers.next_back().is_some_and(|last| {
+            let was_starved = |span: &Span| span.effect == Effect::NoSpace && span.from <= last.at;
+            last.event == Event::SentSnapshot && last.host == self.seen.host && self.recent_spans().any(was_starved)
+        })
     }
 
     /// Installing a copy needs no other member, so only a fault of this host may delay it.
@@ -231,5 +241,16 @@ mod tests {
         };
         assert_eq!(violations(12), 0);
         assert_eq!(violations(41), 1);
+    }
+
+    #[test]
+    fn a_leader_keeps_its_wal_for_a_full_member_only_if_its_last_snapshot_arrived() {
+        let allows = |last: (u8, Event)| {
+            let journal = Journal::of_cluster(3).with(Span::new(Effect::NoSpace, &[3]), 0..90);
+            let journal = journal.seeing(10, 1, Event::SentSnapshot).seeing(11, last.0, last.1);
+            check(&journal.seeing(80, 1, Event::KeepsWal), Time::ZERO, Time::from_secs(100)).is_empty()
+        };
+        assert!(allows((3, Event::Started)));
+        assert!(!allows((3, Event::ReceivesSnapshot)));
     }
 }
