@@ -113,7 +113,7 @@ pub enum Event {
     ReceivesSnapshot,
     /// The receiver has accepted it.
     SentSnapshot,
-    /// It has had too many WAL segments for two purges in a row, and has deleted none.
+    /// It has had too many WAL segments for three purges in a row, and has deleted none.
     KeepsWal,
     Waits(String),
     /// Its cluster has removed it.

@@ -11,8 +11,8 @@ const AFTERMATH: Duration = Duration::from_secs(20);
 const MAX_INSTALL_TIME: Duration = Duration::from_secs(10);
 /// A transfer from a former leader can still arrive, and so a member can need a second one.
 const MAX_SNAPSHOTS: usize = 2;
-/// Members purge every 30 s.
-pub const MAX_PURGE_TIME: Duration = Duration::from_secs(65);
+/// Members purge every 30 s, and a leader retries a snapshot's part for 60 s after its receiver has exited.
+pub const MAX_PURGE_TIME: Duration = Duration::from_secs(95);
 
 const DISK_FAULTS: [Effect; 3] = [Effect::SlowDisk, Effect::Frozen, Effect::MachineStall];
 const DAMAGE: [Effect; 3] = [Effect::DatabaseDamage, Effect::WalDamage, Effect::ChecksumDamage];
@@ -134,7 +134,7 @@ impl Context<'_> {
         let delays = |span: &&Span| span.effect == Effect::Links || DISK_FAULTS.contains(&span.effect);
         let delayed = self.journal.spans_between(from, self.seen.at).filter(delays);
         let delay: Duration = delayed.map(|span| span.until.min(self.seen.at) - span.from.max(from)).sum();
-        delay > MAX_PURGE_TIME / 2 || self.has(&DAMAGE) || self.has(&[Effect::NoSpace]) || self.has_slow_receiver()
+        delay > MAX_PURGE_TIME / 3 || self.has(&DAMAGE) || self.has(&[Effect::NoSpace]) || self.has_slow_receiver()
     }
 
     /// A member with a nearly full disk may accept a small snapshot, and then catch up a little between its exits.
