@@ -302,6 +302,11 @@ fn a_promotion_with_only_a_certificate_finds_the_leader() {
         assert!(output.contains("Error: etcdserver: can only promote a learner member"), "{output}");
         urls.rotate_left(1);
     }
+    let is_follower = |url: &&String| run(&[(*url).clone()], &format!("member promote {voter}")).contains("leader");
+    let follower = urls.iter().find(is_follower).unwrap().clone();
+    let learner = format!("--peer-urls=https://127.0.0.1:{}", testkit::ports::free_port());
+    let output = run(&[follower], &format!("member replace {voter} {learner}"));
+    assert!(output.contains("remains a learner"), "{output}");
 }
 
 /// When `member replace` is interrupted after a step, running the same command again resumes it.

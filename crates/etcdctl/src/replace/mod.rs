@@ -251,7 +251,12 @@ impl Replacement {
                         last_state = state;
                     }
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) if error.is(Error::MemberNotFound) => return Err(error.into()),
+                Err(error) => {
+                    let (reason, id) = (error_text(&error), member_id(id));
+                    let text = format!("{reason}\nMember {id} remains a learner. Repeat the command to continue.");
+                    return Err(Exit::new(ERROR, text));
+                }
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
