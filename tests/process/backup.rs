@@ -440,6 +440,26 @@ async fn a_lost_segment_is_repaired_and_a_missing_target_is_reported() {
 }
 
 #[tokio::test]
+async fn a_backup_that_finds_the_wal_corrupt_continues_before_the_next_scrub() {
+    let fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    let (target, unmounted) = (fixture.dir.path().join("target"), fixture.dir.path().join("unmounted"));
+    fs::rename(&target, &unmounted).unwrap();
+    // More than the uploader reads ahead.
+    for _ in 0..10 {
+        put(&member, vec![b'x'; 1 << 20]).await;
+    }
+    put(&member, b"corrupted later".to_vec()).await;
+    crate::repair::damage_wal(&fixture.spec, "corrupted later");
+    fs::rename(&unmounted, &target).unwrap();
+    wait_for_log(&member, crate::repair::WAL_REPAIRED, 1).await;
+    let revision = back_up(&member).await;
+    assert!(member.terminate().success());
+    assert_eq!(fixture.restored_revision(&fixture.url), Ok(revision));
+}
+
+#[tokio::test]
 async fn an_upgraded_member_continues_a_backup_of_format_1() {
     let mut fixture = BackupMember::new(&[]);
     let compressed = include_bytes!("../data/fixtures/backup-format-1/plain.tar.gz");

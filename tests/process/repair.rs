@@ -529,3 +529,35 @@ async fn needs_mount_a_database_on_its_own_file_system_is_set_aside_there() {
     assert_eq!(cluster.get(2, "setting", false).await, Some(setting()));
     assert!(snap_dir.join("damaged/db").exists());
 }
+
+pub const WAL_REPAIRED: &str = "repaired this member's WAL";
+
+/// Changes one byte of `text` in the first WAL segment, which must hold it.
+pub fn damage_wal(spec: &MemberSpec, text: &str) {
+    let segment = spec.data.join("member/wal/0000000000000000-0000000000000000.wal");
+    let bytes = fs::read(&segment).unwrap();
+    let at = (0..bytes.len()).find(|at| bytes[*at..].starts_with(text.as_bytes())).unwrap();
+    let file = fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(&[!bytes[at]], at as u64).unwrap();
+}
+
+#[tokio::test]
+async fn a_leader_that_finds_its_wal_corrupt_for_a_follower_repairs_it_before_the_next_scrub() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.put(follower, "key", "value").await;
+    cluster.kill(follower);
+    cluster.put(leader, "missed", "corrupted later").await;
+    // These push that entry out of the leader's memory.
+    for _ in 0..6 {
+        cluster.put(leader, "key", &"x".repeat(1 << 20)).await;
+    }
+    damage_wal(&cluster.specs[leader], "corrupted later");
+    cluster.restart(follower);
+    wait_for_line(&cluster, leader, WAL_REPAIRED).await;
+    stop(&mut cluster, leader);
+    cluster.restart(leader);
+    assert_eq!(cluster.get(leader, "missed", false).await.as_deref(), Some("corrupted later"));
+}

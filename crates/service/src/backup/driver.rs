@@ -82,12 +82,18 @@ impl Driver {
         };
         // On two saturated cores, one thread gets too small a share to keep up. Larger hosts keep cores for requests.
         let threads = host::workers() / 2 + 1;
+        let scrubbed = node.clone();
         Ok(Driver {
             node: node.clone(),
             uploader: Uploader::new(uploader_settings, state)
                 .with_compression_threads(threads)
                 .with_memory_budget(host::memory_budget(MEMORY_BUDGET)),
-            entries: WalEntries::new(settings.disk.clone(), settings.wal_dir.clone(), node.progress().clone()),
+            entries: WalEntries::new(
+                settings.disk.clone(),
+                settings.wal_dir.clone(),
+                node.progress().clone(),
+                Box::new(move || scrubbed.request_scrub()),
+            ),
             lanes: Lane::ALL.into_iter().map(start_lane).collect::<io::Result<_>>()?,
             settings,
             handle,

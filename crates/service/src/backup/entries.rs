@@ -28,16 +28,24 @@ pub struct WalEntries {
     disk: DynDisk,
     dir: PathBuf,
     progress: Arc<Progress>,
+    /// Called when a read fails in a way that may be damage.
+    request_scrub: Box<dyn Fn() + Send>,
     /// The most recently used one is last.
     readers: Vec<Reader>,
 }
 
 impl WalEntries {
-    pub fn new(disk: DynDisk, dir: PathBuf, progress: Arc<Progress>) -> WalEntries {
+    pub fn new(
+        disk: DynDisk,
+        dir: PathBuf,
+        progress: Arc<Progress>,
+        request_scrub: Box<dyn Fn() + Send>,
+    ) -> WalEntries {
         WalEntries {
             disk,
             dir,
             progress,
+            request_scrub,
             readers: Vec::new(),
         }
     }
@@ -92,10 +100,13 @@ impl WalEntries {
             WalError::Disk { .. } if !error.is_read_error() => return LogError::Io(error.to_string()),
             // A repair of the WAL starts a new segment, and the damaged one never becomes readable. A retry would keep
             // this member from backing up, and its hold would keep that segment.
-            _ => match names().iter().find(|name| name.index > first) {
-                Some(next) => next.index,
-                None => return LogError::Io(error.to_string()),
-            },
+            _ => {
+                (self.request_scrub)();
+                match names().iter().find(|name| name.index > first) {
+                    Some(next) => next.index,
+                    None => return LogError::Io(error.to_string()),
+                }
+            }
         };
         let before = before.max(first + 1);
         LogError::Gone { before }
@@ -145,7 +156,7 @@ mod tests {
                 wal.start_segment().unwrap();
             }
         }
-        let entries = WalEntries::new(disk.dyn_disk(), DIR.into(), Arc::default());
+        let entries = WalEntries::new(disk.dyn_disk(), DIR.into(), Arc::default(), Box::new(|| {}));
         (disk, entries)
     }
 

@@ -138,6 +138,7 @@ pub struct Node {
     quarantine: watch::Sender<Option<member::repair::Quarantine>>,
     reads: Reads,
     redirects: Redirects,
+    scrub_requests: (crossbeam_channel::Sender<()>, crossbeam_channel::Receiver<()>),
     /// The feature gate `EarlyCommit`.
     commits_early: bool,
     /// Compactions that are scheduled and not finished.
@@ -224,6 +225,7 @@ impl Node {
             quarantine: watch::Sender::default(),
             reads: Reads::default(),
             commits_early: config.feature_gates.is_enabled(Feature::EarlyCommit),
+            scrub_requests: crossbeam_channel::bounded(1),
             redirects: Redirects::new(config.feature_gates.is_enabled(Feature::StepAside), config.request_timeout()),
             compactions: watch::Sender::default(),
             removed: Notify::new(),

@@ -32,6 +32,15 @@ impl Node {
         }
     }
 
+    /// Ends the scrubber's pause, after a failed read of the WAL. The scrubber decides whether that is damage.
+    pub(crate) fn request_scrub(&self) {
+        let _ = self.scrub_requests.0.try_send(());
+    }
+
+    pub(crate) fn scrub_requests(&self) -> &crossbeam_channel::Receiver<()> {
+        &self.scrub_requests.1
+    }
+
     /// Quarantines this member if any read has found damage. Returns whether it is quarantined.
     pub(crate) fn notice_damage(&self) -> bool {
         if let Some(detail) = self.backend().damage() {

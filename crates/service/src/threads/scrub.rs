@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Sender, bounded, never, select};
 use member::maintenance::scrub::{Progress, Scrub};
 use telemetry::log::{self, field};
 
@@ -17,7 +17,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_FACTOR: u32 = 9;
 const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
-/// `interval` is the pause before each pass. If startup did not scan the database, one pass begins at once, even without
+/// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the database, one pass begins at once, even without
 /// an interval, and takes half of the time: it also fills the page cache. The thread exits when the sender is dropped.
 pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Duration>) -> Option<Sender<()>> {
     let mut first_pass = node.backend().is_unscanned().then(Instant::now);
@@ -25,9 +25,19 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
     let (running, stopped) = bounded(0);
     let mut scrub = Scrub::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
     spawn("scrub", move || {
-        while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        let mut is_in_pass = false;
+        loop {
+            // A request during a pass waits for the next one, because this one may have passed the WAL.
+            let requests = if is_in_pass { never() } else { node.scrub_requests().clone() };
+            select! {
+                recv(stopped) -> _ => return,
+                recv(requests) -> _ => {}
+                default(pause) => {}
+            }
             let started = Instant::now();
-            match scrub.step(node.state()) {
+            let progress = scrub.step(node.state());
+            is_in_pass = progress == Progress::More;
+            match progress {
                 Progress::More => {
                     let step = started.elapsed();
                     pause = first_pass.map_or(MIN_PAUSE.max(PAUSE_FACTOR * step), |_| step);

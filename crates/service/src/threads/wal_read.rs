@@ -18,7 +18,7 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     spawn("wal-read", move || {
         for request in requests {
             let entries = reader.read(request).unwrap_or_else(|error| {
-                log_failure(request, &error);
+                report_failure(&node, request, &error);
                 Vec::new()
             });
             node.raft().execute(RaftCommand::Input(Input::WalRead(request, entries)));
@@ -27,7 +27,7 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     sender
 }
 
-fn log_failure(request: WalRead, error: &WalError) {
+fn report_failure(node: &Node, request: WalRead, error: &WalError) {
     let fields = [
         field("remote-peer-id", request.peer.to_string()),
         field("index", request.from),
@@ -40,5 +40,6 @@ fn log_failure(request: WalRead, error: &WalError) {
         );
     } else {
         log::warn("failed to read entries from the WAL for a follower; it gets a snapshot", &fields);
+        node.request_scrub();
     }
 }
