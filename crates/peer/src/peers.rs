@@ -33,8 +33,8 @@ pub(crate) struct Peer {
     note_streams: Arc<()>,
     path_check_due: Arc<Notify>,
     have_parts_failed: Arc<AtomicBool>,
-    /// Ends the running snapshot transfer, when it changes or closes.
-    end_transfer: watch::Sender<()>,
+    /// The highest term for which a snapshot transfer has begun.
+    snapshot_term: watch::Sender<u64>,
     _tasks: [Task; 3],
 }
 
@@ -73,7 +73,7 @@ impl Peer {
             status,
             msgapp: Arc::new(StreamWriter::new(StreamKind::MsgApp)),
             message,
-            end_transfer: watch::Sender::new(()),
+            snapshot_term: watch::Sender::new(0),
         }
     }
 
@@ -129,16 +129,16 @@ impl Peer {
         self.message.flush(&self.shared, self.id);
     }
 
-    /// Ends any earlier transfer. It is from an earlier term, so the peer would discard it.
-    pub fn snapshot_sender(&self) -> SnapshotSender {
-        self.end_transfer.send_replace(());
+    /// Ends the transfers of earlier terms, because the peer would discard their snapshots.
+    pub fn snapshot_sender(&self, term: u64) -> SnapshotSender {
+        self.snapshot_term.send_modify(|highest| *highest = term.max(*highest));
         SnapshotSender {
             shared: self.shared.clone(),
             peer: self.id,
             urls: self.urls.clone(),
             status: self.status.clone(),
             have_parts_failed: self.have_parts_failed.clone(),
-            end: self.end_transfer.subscribe(),
+            highest_term: self.snapshot_term.subscribe(),
         }
     }
 

@@ -155,8 +155,8 @@ pub(crate) struct SnapshotSender {
     pub status: Arc<Status>,
     /// The last transfer failed because its parts did not arrive, so the next one is a single stream, as in etcd.
     pub have_parts_failed: Arc<AtomicBool>,
-    /// Changes when a newer transfer begins, and closes when the peer is removed.
-    pub end: watch::Receiver<()>,
+    /// Of all transfers to this peer. It closes when the peer is removed.
+    pub highest_term: watch::Receiver<u64>,
 }
 
 impl SnapshotSender {
@@ -172,10 +172,11 @@ impl SnapshotSender {
         ];
         self.shared.log(Level::Info, "sending database snapshot", &fields);
         self.shared.metrics.snapshot_send_started(self.peer);
-        let mut end = self.end.clone();
+        let (term, mut highest_term) = (message.term(), self.highest_term.clone());
         let sent = tokio::select! {
+            biased;
+            _ = highest_term.wait_for(|highest| *highest > term) => Err(io::Error::other("stopped").into()),
             sent = self.post(message, image) => sent,
-            _ = end.changed() => Err(io::Error::other("stopped").into()),
         };
         let host = &self.shared.host;
         match sent {

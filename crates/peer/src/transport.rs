@@ -191,11 +191,16 @@ impl Transport {
     }
 
     /// Sends a MsgSnap and its image in the background, and reports the outcome through [`Host::report_snapshot`].
-    /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running. An earlier transfer to that
-    /// peer fails.
+    /// Fails at once if the peer is unknown, or [`SNAPSHOTS_IN_FLIGHT`] transfers are running. Transfers of earlier terms to
+    /// that peer fail.
     pub fn send_snapshot(&self, message: Message, image: Image) {
         let to = MemberId(message.to());
-        let sender = self.members.read().peers.get(&to.0).map(Peer::snapshot_sender);
+        let sender = self
+            .members
+            .read()
+            .peers
+            .get(&to.0)
+            .map(|peer| peer.snapshot_sender(message.term()));
         let permit = self.snapshots.clone().try_acquire_owned();
         match (sender, permit) {
             (Some(sender), Ok(permit)) => {

@@ -92,15 +92,10 @@ fn snapshot_over_limit_or_to_unknown_peer_fails_at_once() {
         let members = cluster(2).await;
         let (sender, receiver) = (&members[0], &members[1]);
         let mut writers = Vec::new();
-        let mut others = Vec::new();
-        for id in 100..116 {
-            let other = Member::start(id).await;
-            sender.add_peer(&other);
-            other.add_peer(sender);
+        for _ in 0..16 {
             let (writer, image) = image(1);
             writers.push(writer);
-            sender.transport.send_snapshot(snapshot_message(sender.id, other.id), image);
-            others.push(other);
+            sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), image);
         }
         assert!(sender.recorder.snapshot_reports.lock().is_empty());
         sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), image(1).1);
@@ -117,20 +112,26 @@ fn snapshot_over_limit_or_to_unknown_peer_fails_at_once() {
     });
 }
 
-/// Raft waits for both transfers, and the earlier one may hang for minutes.
+/// Raft waits for both transfers, and the stale one may hang for minutes. Either can be verified, and so begin, first.
 #[test]
-fn a_new_transfer_ends_the_earlier_one_to_that_peer() {
+fn a_transfer_ends_that_of_an_earlier_term() {
     run(async {
-        let members = cluster(2).await;
-        let (sender, receiver) = (&members[0], &members[1]);
-        let (_hung, earlier) = image(1);
-        sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), earlier);
-        let (writer, newer) = image(1);
-        sender.transport.send_snapshot(snapshot_message(sender.id, receiver.id), newer);
-        assert!(!outcome(sender).await);
-        writer.write(Bytes::from_static(b"x")).await.unwrap();
-        drop(writer);
-        assert!(outcome(sender).await);
+        for terms in [[2, 3], [3, 2]] {
+            let members = cluster(2).await;
+            let (sender, receiver) = (&members[0], &members[1]);
+            let [first, second] = terms.map(|term| {
+                let (writer, image) = image(1);
+                let mut message = snapshot_message(sender.id, receiver.id);
+                message.term = Some(term);
+                sender.transport.send_snapshot(message, image);
+                writer
+            });
+            assert!(!outcome(sender).await);
+            let current = if terms[0] > terms[1] { first } else { second };
+            current.write(Bytes::from_static(b"x")).await.unwrap();
+            drop(current);
+            assert!(outcome(sender).await);
+        }
     });
 }
 
