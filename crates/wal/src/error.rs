@@ -86,11 +86,6 @@ impl WalError {
     pub fn is_unexpected_eof(&self) -> bool {
         matches!(self, WalError::UnexpectedEof { .. })
     }
-
-    /// Whether the disk has failed to read a segment. That is damage only if it repeats.
-    pub fn is_read_error(&self) -> bool {
-        matches!(self, WalError::Disk { call: "read", source, .. } if world::is_io_error(source))
-    }
 }
 
 /// An error with a `.snap` file.

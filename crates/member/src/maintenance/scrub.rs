@@ -45,6 +45,10 @@ fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
     Progress::Damaged(Quarantine::new(evidence, detail))
 }
 
+fn is_read_error(error: &WalError) -> bool {
+    matches!(error, WalError::Disk { call: "read", source, .. } if world::is_io_error(source))
+}
+
 impl Scrub {
     pub fn new(disk: &DynDisk, snap_dir: &Path, wal_dir: &Path) -> Scrub {
         Scrub {
@@ -83,8 +87,8 @@ impl Scrub {
                 // A snapshot has replaced the entries meanwhile.
                 _ if tail.next_index() <= member.progress.recorded_snapshot() => Ok(database),
                 Ok(_) => Err(damaged(Evidence::Wal, format!("the WAL lacks entry {}", tail.next_index()))),
-                Err(error) if error.is_read_error() => match tail.read((applied.0, term.0), STEP_BYTES) {
-                    Err(again) if again.is_read_error() => Err(damaged(Evidence::Wal, again)),
+                Err(error) if is_read_error(&error) => match tail.read((applied.0, term.0), STEP_BYTES) {
+                    Err(again) if is_read_error(&again) => Err(damaged(Evidence::Wal, again)),
                     _ => Err(Progress::Unreadable(error.to_string())),
                 },
                 Err(error @ WalError::Disk { .. }) => Err(Progress::Unreadable(error.to_string())),

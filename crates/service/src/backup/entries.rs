@@ -24,6 +24,11 @@ impl Reader {
     }
 }
 
+/// Such an error counts as damage if it repeats.
+fn is_io_error(error: &WalError) -> bool {
+    matches!(error, WalError::Disk { source, .. } if world::is_io_error(source))
+}
+
 pub struct WalEntries {
     disk: DynDisk,
     dir: PathBuf,
@@ -76,7 +81,7 @@ impl WalEntries {
         while reader.next_index() <= last && bytes < max_bytes {
             if reader.buffered.is_empty() {
                 let mut read = || reader.tail.read_until_error(applied, max_bytes - bytes);
-                match read().or_else(|error| if error.is_read_error() { read() } else { Err(error) }) {
+                match read().or_else(|error| if is_io_error(&error) { read() } else { Err(error) }) {
                     Ok(read) => reader.buffered.extend(read),
                     Err(error) if entries.is_empty() => return Err(self.classify(&error, first)),
                     // The next read reports it.
@@ -97,7 +102,7 @@ impl WalEntries {
             // A snapshot from the leader has replaced the entries.
             WalError::Gap { index, .. } => *index,
             WalError::FileNotFound { .. } => names().first().map_or(0, |name| name.index),
-            WalError::Disk { .. } if !error.is_read_error() => return LogError::Io(error.to_string()),
+            WalError::Disk { .. } if !is_io_error(error) => return LogError::Io(error.to_string()),
             // A repair of the WAL starts a new segment, and the damaged one never becomes readable. A retry would keep
             // this member from backing up, and its hold would keep that segment.
             _ => {
@@ -182,8 +187,7 @@ mod tests {
         disk.flip_bits(&Path::new(DIR).join(segment(&disk, 1).to_string()), 5 << 19, 1);
         let (last, error) = read_until_error(&mut entries);
         let before = segment(&disk, 2).index;
-        assert!(last >= 4, "entry {} precedes the damage", last + 1);
-        assert_eq!(error, LogError::Gone { before });
+        assert_eq!((last, error), (5, LogError::Gone { before }));
     }
 
     #[test]
