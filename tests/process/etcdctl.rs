@@ -105,6 +105,12 @@ fn reports_a_lost_lock_and_runs_no_command_without_one(member: &Member) {
     holder.wait().unwrap();
 }
 
+fn handles_sigterm(process: &Child) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
+    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+    u64::from_str_radix(caught.trim(), 16).unwrap() & 1 << (Signal::TERM.as_raw() - 1) != 0
+}
+
 fn an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member: &Member) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
@@ -114,7 +120,10 @@ fn an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member: &Member) 
     for (timeout, is_interrupted) in [("--command-timeout=100ms", false), ("--command-timeout=1h", true)] {
         let mut saving = begin(member, &["snapshot", "save", "--dial-timeout=0", timeout, file.to_str().unwrap()]);
         if is_interrupted {
-            while count_files() < 2 {}
+            while !handles_sigterm(&saving) {
+                assert_eq!(saving.try_wait().unwrap(), None);
+            }
+            assert_eq!(count_files(), 2);
             Command::new("kill").arg(saving.id().to_string()).status().unwrap();
         }
         assert!(!saving.wait().unwrap().success());

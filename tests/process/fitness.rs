@@ -215,7 +215,11 @@ async fn an_isolated_member_ends_a_go_clients_watch_and_refuses_its_write_unproc
     responses.message().await.unwrap();
     isolate_first(&cluster).await;
     // Which of the two it is depends on whether the member has stepped aside by then.
-    let end = responses.message().await.unwrap_err().message;
+    let end = tokio::time::timeout(WAIT_TIMEOUT, responses.message())
+        .await
+        .unwrap()
+        .unwrap_err()
+        .message;
     assert!(end == "etcdserver: no leader" || end.contains("REFUSED_STREAM"), "{end}");
 
     let is_unready = async || ensure(get(&cluster, 0, "/readyz/fitness").contains("no-quorum"), "it is ready");

@@ -101,17 +101,19 @@ fn tree(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, usize)> {
 fn a_restore_that_runs_out_of_space_removes_only_its_own_files() {
     let mut request = restore_request(Path::new("/data/saved.db"), Path::new(DATA_DIR));
     request.wal_dir = Some("/data/wal".into());
-    for at in 1.. {
+    let reference = new_disk();
+    let before = (reference.calls(), tree(&reference, Path::new("/")));
+    restore(&reference.dyn_disk(), &request, log::nowhere).unwrap();
+    let mut failures = 0;
+    for at in before.0 + 1..=reference.calls() {
         let disk = new_disk();
-        let before = tree(&disk, Path::new("/"));
-        disk.fault_at(disk.calls() + at, Fault::Errno(ENOSPC));
-        if restore(&disk.dyn_disk(), &request, log::nowhere).is_ok() && at > 20 {
-            return;
-        }
-        if !disk.dyn_disk().exists(&Path::new(DATA_DIR).join("member/snap/db")).unwrap() {
-            assert_eq!(tree(&disk, Path::new("/")), before, "after a failure of call {at}");
+        disk.fault_at(at, Fault::Errno(ENOSPC));
+        if restore(&disk.dyn_disk(), &request, log::nowhere).is_err() {
+            assert_eq!(tree(&disk, Path::new("/")), before.1, "after a failure of call {at}");
+            failures += 1;
         }
     }
+    assert!(failures > 10, "only {failures} restores failed");
 }
 
 #[test]
