@@ -87,7 +87,9 @@ impl Context<'_> {
         match cause {
             "damaged" => self.has(&DAMAGE),
             "wal-stalled" | "database-stalled" | "stalled-disk" | "slow-disk" => self.has(&DISK_FAULTS),
-            "apply-stalled" | "slow-cpu" | "slow" => self.has(&DISK_FAULTS) || self.has(&DAMAGE),
+            // A member that was down or cut off has a snapshot or a backlog to apply.
+            "apply-stalled" => self.was_impaired(host) || self.has(&DISK_FAULTS) || self.has(&DAMAGE),
+            "slow-cpu" | "slow" => self.has(&DISK_FAULTS) || self.has(&DAMAGE),
             "no-quorum" | "entries-lost" | "writes-lost" | "lagging" | "cannot-replicate" | "reach" => {
                 let from = self.seen.at.saturating_sub(AFTERMATH);
                 let leaders = self.journal.leaders_between(from, self.seen.at);
@@ -199,6 +201,7 @@ mod tests {
             (exited, Effect::NoSpace, Effect::SlowDisk),
             (unfit("wal-stalled"), Effect::SlowDisk, Effect::Links),
             (unfit("no-quorum"), Effect::Links, Effect::None),
+            (unfit("apply-stalled"), Effect::Links, Effect::None),
         ];
         for (event, cause, no_cause) in cases {
             assert!(allows(cause, 2, &event), "{event:?}");
