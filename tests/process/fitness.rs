@@ -206,6 +206,8 @@ async fn an_isolated_member_ends_a_go_clients_watch_and_refuses_its_write_unproc
     let (requests, mut responses) = client.stream("/etcdserverpb.Watch/Watch", &metadata, None).unwrap();
     let create = pb::WatchCreateRequest {
         key: "other".into(),
+        // Only a watch with a revision can resume elsewhere.
+        start_revision: 1,
         ..Default::default()
     };
     let request = pb::WatchRequest {
@@ -220,7 +222,7 @@ async fn an_isolated_member_ends_a_go_clients_watch_and_refuses_its_write_unproc
         .unwrap()
         .unwrap_err()
         .message;
-    assert!(end == "etcdserver: no leader" || end.contains("REFUSED_STREAM"), "{end}");
+    assert!(end == "etcdserver: no leader" || end.contains(UNFIT), "{end}");
 
     let is_unready = async || ensure(get(&cluster, 0, "/readyz/fitness").contains("no-quorum"), "it is ready");
     until(is_unready, || cluster.log(0)).await;

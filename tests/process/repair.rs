@@ -146,8 +146,14 @@ async fn with_unverified_donors(dir: &Path) -> Cluster {
 }
 
 async fn assert_repair_with_a_witness(cluster: &Cluster) {
-    damage(&cluster.specs[2]).await;
-    assert_ne!(read_setting(cluster, 2).await, Ok(false));
+    // A compaction's commit can move the value between the search and the write.
+    let is_noticed = async || {
+        damage(&cluster.specs[2]).await;
+        let read = read_setting(cluster, 2).await;
+        assert_ne!(read, Ok(false));
+        ensure(read.is_err(), "the member still reads an intact value")
+    };
+    until(is_noticed, || cluster.log(2)).await;
     wait_for_line(cluster, 2, REPAIRED).await;
     assert!(cluster.specs[0].data.join("member/unverified").exists());
     assert!(!cluster.log(2).contains("no other voter confirms"), "{}", cluster.log(2));
