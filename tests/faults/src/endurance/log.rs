@@ -97,7 +97,7 @@ mod tests {
         let parser = include_str!("log.rs").split("let event = match").nth(1).unwrap();
         let parser = parser.split("_ => return None").next().unwrap();
         let messages: Vec<&str> = parser.split('"').skip(1).step_by(2).filter(|text| text.contains(' ')).collect();
-        assert_eq!(messages.len(), 20);
+        assert_eq!(messages.len(), 21);
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates");
         for message in messages {
             let mut grep = std::process::Command::new("grep");
