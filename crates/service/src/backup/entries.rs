@@ -130,7 +130,7 @@ mod tests {
     use std::path::Path;
 
     use api::pb::raftpb::HardState;
-    use world::sim::SimDisk;
+    use world::sim::{EIO, SimDisk};
 
     use super::*;
 
@@ -192,7 +192,6 @@ mod tests {
 
     #[test]
     fn a_read_error_counts_as_damage_only_if_it_repeats() {
-        const EIO: i32 = 5;
         for repeats in [false, true] {
             let (disk, mut entries) = three_segments();
             (1..=1 + u64::from(repeats)).for_each(|read| disk.fault_read_at(disk.reads() + read, EIO));

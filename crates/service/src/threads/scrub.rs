@@ -17,8 +17,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_FACTOR: u32 = 9;
 const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
-/// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the database, one pass begins at once, even without
-/// an interval, and takes half of the time: it also fills the page cache. The thread exits when the sender is dropped.
+/// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the
+/// database, one pass begins at once, even without an interval, and takes half of the time: it also fills the page
+/// cache. The thread exits when the sender is dropped.
 pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Duration>) -> Option<Sender<()>> {
     let mut first_pass = node.backend().is_unscanned().then(Instant::now);
     let mut pause = first_pass.map(|_| Duration::ZERO).or(interval)?;
