@@ -244,6 +244,8 @@ pub struct Config {
     /// Such as `3.5`; empty for no limit.
     pub max_cluster_version: String,
     pub scrub_interval: GoDuration,
+    /// This member is a learner on trial, which must not affect its cluster.
+    pub shadow: bool,
     /// This member is meant to stay a learner.
     pub standby: bool,
     pub stay_when_removed: bool,

@@ -62,6 +62,7 @@ pub(super) fn check(config: &Config) -> Result<(), Invalid> {
     check_audit(config)?;
     check_placement(config)?;
     check_auto_join(config)?;
+    check_shadow(config)?;
     if !["", "3.5", "3.6", "3.7"].contains(&&*config.max_cluster_version) {
         let version = quote(&config.max_cluster_version);
         return invalid(format!("--max-cluster-version must be 3.5, 3.6 or 3.7 (set to {version})"));
@@ -95,6 +96,20 @@ fn check_auto_join(config: &Config) -> Result<(), Invalid> {
     }
     if config.auto_join && !config.discovery_endpoints.is_empty() {
         return invalid("--auto-join cannot be combined with --discovery-endpoints; use --initial-cluster".to_owned());
+    }
+    Ok(())
+}
+
+/// Each of these settings could make a shadow a voter.
+fn check_shadow(config: &Config) -> Result<(), Invalid> {
+    if config.shadow && (config.auto_join || config.force_new_cluster) {
+        return invalid("--shadow cannot be combined with --auto-join or --force-new-cluster");
+    }
+    if config.shadow && config.initial_cluster_state != "existing" {
+        return invalid(
+            "--shadow needs --initial-cluster-state=existing: add the member with etcdctl member add --learner, and use \
+             the settings that it prints",
+        );
     }
     Ok(())
 }

@@ -47,6 +47,8 @@ pub mod repair;
 pub mod replicate;
 mod replication;
 pub mod request;
+#[doc(hidden)]
+pub mod shadow;
 pub mod snapshot;
 pub mod stats;
 

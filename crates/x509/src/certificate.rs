@@ -83,6 +83,11 @@ impl Certificate {
         })
     }
 
+    /// The start of its validity, in Unix time.
+    pub fn valid_from(&self) -> i64 {
+        self.not_before
+    }
+
     /// The end of its validity, in Unix time.
     pub fn expiry(&self) -> i64 {
         self.not_after

@@ -122,6 +122,13 @@ pub(super) const OWN: &[Flag] = &[
         "Pause between background verifications of the database and the WAL. 0 disables them; reads are always verified.",
     ),
     flag(
+        "shadow",
+        Bool(|c| &mut c.shadow),
+        "false",
+        "Run this learner as a trial beside etcd: it compares its hashes with the voters', but serves them none, raises no \
+         alarm, and publishes no client URL.",
+    ),
+    flag(
         "standby",
         Bool(|c| &mut c.standby),
         "false",

@@ -47,7 +47,7 @@ impl NoSpaceAlarm {
         now: Duration,
         outcome: &mut ApplyOutcome,
     ) -> Option<Result<Response, Status>> {
-        if execution.fits || execution.result.is_err() {
+        if execution.fits || execution.result.is_err() || parts.cluster.is_shadow() {
             return Some(execution.result);
         }
         self.reject(execution.waiter, parts, now, outcome);
@@ -114,7 +114,7 @@ impl NoSpaceAlarm {
 /// member, because it was removed or came with a restored database.
 fn clearable_member(parts: &Parts) -> Option<MemberId> {
     // When NOSPACE ends, etcd 3.5 also stops rejecting writes for CORRUPT, and would diverge from the other members.
-    if !parts.alarms.no_space() || parts.alarms.corrupt() {
+    if !parts.alarms.no_space() || parts.alarms.corrupt() || parts.cluster.is_shadow() {
         return None;
     }
     let local = parts.cluster.local_id();

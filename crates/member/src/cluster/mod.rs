@@ -11,7 +11,7 @@ mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
@@ -68,6 +68,7 @@ struct Inner {
     /// The request ID of the newest applied entry that set this member's own attributes.
     attributes_set_by: AtomicU64,
     max_version: std::sync::OnceLock<Version>,
+    has_shadow_flag: AtomicBool,
 }
 
 impl Cluster {
@@ -79,6 +80,7 @@ impl Cluster {
                 state: RwLock::new(state),
                 attributes_set_by: AtomicU64::new(0),
                 max_version: std::sync::OnceLock::new(),
+                has_shadow_flag: AtomicBool::new(false),
             }),
         }
     }
@@ -86,6 +88,20 @@ impl Cluster {
     /// Applies `--max-cluster-version`. Call it before the member runs.
     pub fn limit_version(&self, max: Version) {
         self.inner.max_version.get_or_init(|| max);
+    }
+
+    /// Applies `--shadow`. Call it before the member runs.
+    #[doc(hidden)]
+    pub fn run_as_shadow(&self) {
+        self.inner.has_shadow_flag.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the invariants of [`crate::shadow`] apply. A promotion ends them, because the quorum then needs a member
+    /// that works fully. Until a new member has applied its own addition, it is not listed at all.
+    #[doc(hidden)]
+    pub fn is_shadow(&self) -> bool {
+        self.inner.has_shadow_flag.load(Ordering::Relaxed)
+            && self.member(self.local_id()).is_none_or(|member| member.is_learner)
     }
 
     /// The version with which this member takes part in choosing the cluster version.

@@ -1,5 +1,6 @@
 //! Publishes when the member's certificates expire. It rereads the files, since they are rotated without a restart.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,16 +38,16 @@ pub fn files(config: &Config) -> Vec<(&'static str, String)> {
 
 /// A chain expires with its earliest certificate. A CA bundle may keep an old CA during a rotation, so its latest
 /// expiry applies.
-fn expiry(flag: &str, path: &str) -> Option<i64> {
+fn validity(flag: &str, path: &str) -> Option<Range<i64>> {
     // A pipe would block, and was read at startup.
     let text = std::fs::metadata(path).ok()?.is_file().then(|| std::fs::read(path).ok())??;
     let blocks = x509::pem::blocks(&text);
     let certificates = blocks.iter().filter_map(|block| x509::Certificate::read(&block.content).ok());
-    let expiries = certificates.map(|certificate| certificate.expiry());
+    let periods = certificates.map(|certificate| certificate.valid_from()..certificate.expiry());
     if flag.ends_with("ca-file") {
-        expiries.max()
+        periods.max_by_key(|period| period.end)
     } else {
-        expiries.min()
+        periods.min_by_key(|period| period.end)
     }
 }
 
@@ -55,9 +56,10 @@ pub async fn monitor(node: Arc<Node>, files: Vec<(&'static str, String)>) {
     while !files.is_empty() {
         for (flag, path) in files.clone() {
             // While a file is unreadable, the member keeps using what it last read.
-            if let Ok(Some(expiry)) = tokio::task::spawn_blocking(move || expiry(flag, &path)).await {
-                node.metrics().certificate_expiry_time_seconds.with(&[flag]).set(expiry);
-                known.insert(flag, expiry);
+            if let Ok(Some(period)) = tokio::task::spawn_blocking(move || validity(flag, &path)).await {
+                node.metrics().certificate_start_time_seconds.with(&[flag]).set(period.start);
+                node.metrics().certificate_expiry_time_seconds.with(&[flag]).set(period.end);
+                known.insert(flag, period.end);
             }
         }
         let certificate = |(flag, expiry): (&&str, &i64)| Certificate {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use api::{MemberId, Status};
-use member::cluster::Cluster;
+use member::cluster::{Cluster, Member};
 use member::maintenance::corruption::{CorruptionCheck, Event, Kind, Mismatch, PeerHash, Responses, Step, differs};
 use member::propose::Body;
 use member::repair::{Evidence, Files, Quarantine};
@@ -18,16 +18,17 @@ use crate::node::{Node, store_error};
 use crate::peer_client::Peers;
 use crate::queues::Client;
 
-/// Fetches every other member's KV hash up to `revision`, concurrently.
-async fn fetch_peer_hashes(
+/// Fetches the KV hash up to `revision` from each of `members` but this one, concurrently.
+pub(super) async fn fetch_hashes(
     peers: &Peers,
     cluster: &Cluster,
+    members: Vec<Member>,
     revision: i64,
     timeout: Duration,
     logs_failures: bool,
 ) -> Responses {
     let mut requests = JoinSet::new();
-    for member in cluster.members() {
+    for member in members {
         if member.id() == cluster.local_id() || member.peer_urls.is_empty() {
             continue;
         }
@@ -80,7 +81,7 @@ pub async fn check_before_start(
     let local_hash = store
         .hash_of_written()
         .map_err(|error| format!("{} failed to fetch hash ({error})", cluster.local_id()))?;
-    let responses = fetch_peer_hashes(peers, cluster, local_hash.revision, timeout, true).await;
+    let responses = fetch_hashes(peers, cluster, cluster.members(), local_hash.revision, timeout, true).await;
     let mut differ = false;
     for (id, hash) in responses.iter().filter_map(|(id, hash)| Some((id, hash.as_ref()?))) {
         let text = match differs(local_hash, *hash) {
@@ -185,9 +186,10 @@ async fn compare(
                 let hash = move || store.hash_kv(0).map_err(store_error);
                 Event::Hashed(node.pools().scans.run(Client::Itself, hash).await??)
             }
-            Step::AskPeers(revision) => Event::Responses(
-                fetch_peer_hashes(node.peers(), node.cluster(), revision, timeout, logs_failures).await,
-            ),
+            Step::AskPeers(revision) => {
+                let (cluster, members) = (node.cluster(), node.cluster().members());
+                Event::Responses(fetch_hashes(node.peers(), cluster, members, revision, timeout, logs_failures).await)
+            }
             Step::ReadIndex => node.read_index().await.map(|()| Event::CaughtUp)?,
             Step::Done { compared, mismatch } => return Ok((compared, mismatch)),
         };

@@ -8,6 +8,7 @@ pub(crate) mod files;
 mod memory;
 mod nospace;
 mod resources;
+mod shadow;
 mod stall;
 pub mod versions;
 
@@ -35,6 +36,11 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &Files) {
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
     tokio::spawn(compactor::run(node.clone(), prepared.retention));
+    if config.shadow {
+        // The other comparisons can make the voters scan their databases.
+        tokio::spawn(shadow::monitor(node.clone()));
+        return;
+    }
     let interval = config.corrupt_check_time.to_std();
     if !interval.is_zero() {
         tokio::spawn(corruption::monitor(node.clone(), Kind::Full, interval));

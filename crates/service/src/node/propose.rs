@@ -124,6 +124,9 @@ impl Node {
     /// Registers a waiter before it submits `command`, so that the result cannot be missed. While it waits, it checks
     /// periodically whether the write has timed out.
     async fn await_applied(&self, id: u64, command: RaftCommand) -> Result<Response, Status> {
+        if self.cluster().is_shadow() {
+            return Err(Error::NotSupportedForLearner.into());
+        }
         let mut now = self.now();
         let write = self.limits.write_gate().begin_wait(now, &self.state);
         let (waiter, mut receiver) = Waiter::new();

@@ -34,6 +34,9 @@ const MAX_HASH_BYTES: usize = 64 << 10;
 /// The maximum body of a report of a failed startup.
 const MAX_FAILURE_BYTES: usize = 64 << 10;
 
+/// The leader needs every member's version to raise the cluster's. Other responses could keep a voter from starting.
+const SERVED_BY_SHADOW: [&str; 2] = ["/version", "/members/max-learners"];
+
 /// The operations that the peer endpoints need from the member.
 pub trait PeerMember: Send + Sync {
     fn cluster_id(&self) -> ClusterId;
@@ -67,6 +70,11 @@ pub trait PeerMember: Send + Sync {
     fn record_failed_start(&self, _name: &str, _peer_urls: &[String], _reason: &str) -> bool {
         false
     }
+    /// See [`member::shadow`].
+    #[doc(hidden)]
+    fn is_shadow(&self) -> bool {
+        false
+    }
     fn renew(&self, id: LeaseId) -> BoxFuture<Result<i64, LeaseError>>;
     /// Renews a lease without waiting, and returns its TTL. `None` makes the sender retry it outside the batch.
     fn renew_at_once(&self, id: LeaseId) -> Option<i64>;
@@ -96,6 +104,12 @@ impl PeerEndpoints {
     /// Routes a request by its path.
     pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
+        if self.member.is_shadow() && !SERVED_BY_SHADOW.contains(&path.as_str()) {
+            return response::error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this member is a shadow, and does not serve that",
+            );
+        }
         if let Some(healing) = self.healing.as_ref().filter(|healing| healing.serves(&path)) {
             return healing.handle(request).await;
         }

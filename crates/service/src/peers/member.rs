@@ -114,6 +114,10 @@ impl PeerMember for NodeMember {
         sender.map(record).is_some()
     }
 
+    fn is_shadow(&self) -> bool {
+        self.node.cluster().is_shadow()
+    }
+
     fn max_learners(&self) -> usize {
         self.node.max_learners()
     }

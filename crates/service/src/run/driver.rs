@@ -60,7 +60,7 @@ impl<'a> Driver<'a> {
             config.backup_target().ok()
         };
         let settings = Settings {
-            repairs: config.feature_gates.is_enabled(Feature::SelfRepair),
+            repairs: config.feature_gates.is_enabled(Feature::SelfRepair) && !config.shadow,
             asks_for_promotion: config.auto_join && !config.standby,
             random: (applicant >> 32) as u32,
             backup: backup.map(|target| target.to_string()),

@@ -128,6 +128,11 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     } else {
         join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
     };
+    if config.shadow
+        && let Some(cluster) = &existing
+    {
+        check_added_as_learner(config, cluster)?;
+    }
     let mut member_config = member_config(&prepared, existing);
     match &entry {
         Entry::Stored
@@ -144,6 +149,9 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     entry.configure(&mut member_config);
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
+    if config.shadow {
+        member.cluster.run_as_shadow();
+    }
     let files = member_config.repair_files(&disk);
     let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
@@ -156,6 +164,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         && !member.notes.iter().any(|note| matches!(note, bootstrap::Note::CleanStop));
     if prepared.member_initialized
         && quarantine.is_none()
+        && !member.cluster.is_shadow()
         && config.feature_gates.is_enabled(Feature::InitialCorruptCheck)
     {
         let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
@@ -172,6 +181,19 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         peers,
         member,
     }))
+}
+
+/// A shadow that was added without `--learner` would take part in the quorum.
+fn check_added_as_learner(config: &Config, cluster: &ExistingCluster) -> Result<(), RunError> {
+    let is_own = |url: &String| config.initial_advertise_peer_urls.iter().any(|own| own.to_string() == *url);
+    match cluster.members.iter().find(|member| member.peer_urls.iter().any(is_own)) {
+        Some(own) if !own.is_learner => Err(RunError::Peers(format!(
+            "--shadow needs a learner, but the cluster lists this peer URL as the voter {id}. Run etcdctl member remove \
+             {id}, and add it again with --learner. If the cluster has no quorum without it, start it without --shadow first",
+            id = own.id()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Waits, as etcd does, while another process holds the database.
@@ -234,7 +256,11 @@ pub fn member_config(prepared: &Prepared, existing: Option<ExistingCluster>) -> 
         data_dir: config.data_dir_path(),
         wal_dir: (!config.wal_dir.is_empty()).then(|| config.wal_dir_path()),
         peer_urls: texts(&config.initial_advertise_peer_urls),
-        client_urls: texts(&config.advertise_client_urls),
+        client_urls: if config.shadow {
+            Vec::new()
+        } else {
+            texts(&config.advertise_client_urls)
+        },
         initial_cluster: pairs(&prepared.initial_cluster),
         initial_cluster_token: config.initial_cluster_token.clone(),
         formation: 0,

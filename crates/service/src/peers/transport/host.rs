@@ -66,7 +66,8 @@ impl Host for MemberHost {
     }
 
     fn is_removed(&self, id: MemberId) -> bool {
-        self.node.cluster().is_removed(id)
+        // etcd exits on one such claim.
+        self.node.cluster().is_removed(id) && !self.node.cluster().is_shadow()
     }
 
     fn report_unreachable(&self, id: MemberId) {
@@ -174,6 +175,12 @@ impl MemberHost {
         }
         drop(sender);
         let written = writing.await.map_err(io::Error::other)?;
+        if let (None, Err(error)) = (&read_error, &written)
+            && self.node.cluster().is_shadow()
+        {
+            let message = "this shadow cannot store the leader's snapshot, and exits so that it is not sent again";
+            log::fatal(message, &[log::error_field(error)]);
+        }
         read_error.map_or(written, Err)
     }
 }
