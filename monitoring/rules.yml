@@ -57,7 +57,7 @@ groups:
           action: "If that member is running, check the network between the two and their peer certificates."
           runbook_url: "docs/runbooks.md#etcdpeerdisconnected"
       - alert: EtcdLearnerForgotten
-        expr: etcd_server_is_learner == 1 unless on (job, instance) quorate_standby == 1
+        expr: etcd_server_is_learner == 1 unless on (job, instance) (quorate_standby == 1 or quorate_shadow == 1)
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -249,7 +249,11 @@ groups:
           action: "Check the host's CPU usage, CPU throttling, steal time and swapping."
           runbook_url: "docs/runbooks.md#etcdheartbeatslate"
       - alert: EtcdCertificateExpiring
-        expr: quorate_certificate_expiry_time_seconds - time() < 21 * 86400
+        # With a quarter of its lifetime left, but at most 21 days. Earlier releases do not report the start.
+        expr: |
+          quorate_certificate_expiry_time_seconds - time() < 21 * 86400
+            unless quorate_certificate_expiry_time_seconds - time()
+              >= (quorate_certificate_expiry_time_seconds - quorate_certificate_start_time_seconds) / 4
         labels: {severity: warning}
         annotations:
           summary: "The certificate in --{{ $labels.flag }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

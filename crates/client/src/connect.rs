@@ -144,12 +144,25 @@ impl TlsConnector {
     /// # Errors
     /// The handshake fails.
     pub async fn server_expiry(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> io::Result<Option<i64>> {
+        Ok(self.server_validity(endpoint, io).await?.map(|period| period.end))
+    }
+
+    /// As [`Self::server_expiry`], with the start of that certificate's validity.
+    ///
+    /// # Errors
+    /// The handshake fails.
+    #[doc(hidden)]
+    pub async fn server_validity(
+        &self,
+        endpoint: &Endpoint,
+        io: Box<dyn Io>,
+    ) -> io::Result<Option<std::ops::Range<i64>>> {
         let stream = self.handshake(endpoint, io).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        Ok(chain
-            .iter()
-            .filter_map(|der| Some(x509::Certificate::read(der).ok()?.expiry()))
-            .min())
+        let certificates = chain.iter().filter_map(|der| x509::Certificate::read(der).ok());
+        Ok(certificates
+            .min_by_key(x509::Certificate::expiry)
+            .map(|first| first.valid_from()..first.expiry()))
     }
 
     async fn handshake(

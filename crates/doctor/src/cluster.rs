@@ -55,7 +55,9 @@ pub(crate) struct Member<'e> {
 
 pub(crate) struct Cluster<'e> {
     pub evidence: &'e Evidence,
+    /// Without the shadows.
     pub members: Vec<Member<'e>>,
+    pub shadows: Vec<Member<'e>>,
 }
 
 impl Probe {
@@ -163,6 +165,12 @@ impl<'e> Member<'e> {
                 .map(|port| port.access)
                 .collect(),
         }
+    }
+
+    /// Any other learner publishes its name together with its client URLs.
+    pub fn is_shadow(&self) -> bool {
+        let is_unadvertised = |info: &MemberInfo| !info.name.is_empty() && info.client_urls.is_empty();
+        self.is_learner && (self.info.is_some_and(is_unadvertised) || self.last("quorate_shadow") == Some(1.0))
     }
 
     pub fn is_up(&self) -> bool {
@@ -347,7 +355,7 @@ impl<'e> Member<'e> {
         }
     }
 
-    fn is_connected_to(&self, other: &Member<'_>) -> bool {
+    pub fn is_connected_to(&self, other: &Member<'_>) -> bool {
         (self.report().is_some() || self.window().is_some()) && !self.cannot_reach(other)
     }
 
@@ -385,11 +393,17 @@ impl<'e> Cluster<'e> {
             members.extend(BTreeSet::from_iter(ids).into_iter().map(|id| Member::new(evidence, id, None)));
         }
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut cluster = Cluster { evidence, members };
-        let states: Vec<State> = cluster.members.iter().map(|member| cluster.state_of(member)).collect();
+        let (shadows, members) = members.into_iter().partition(Member::is_shadow);
+        let mut cluster = Cluster {
+            evidence,
+            members,
+            shadows,
+        };
+        let states: Vec<State> = cluster.all().map(|member| cluster.state_of(member)).collect();
         cluster
             .members
             .iter_mut()
+            .chain(&mut cluster.shadows)
             .zip(states)
             .for_each(|(member, state)| member.state = state);
         cluster
@@ -416,7 +430,7 @@ impl<'e> Cluster<'e> {
         if is_heard || member.serves_reads() {
             return State::Heard;
         }
-        if member.info.is_some_and(|info| info.client_urls.is_empty()) {
+        if !member.is_shadow() && member.info.is_some_and(|info| info.client_urls.is_empty()) {
             // Members that have never had a quorum cannot know whether the others have formed one.
             let is_absent =
                 |other: &&Member<'e>| other.dial_error(member).is_none_or(|error| error.contains("refused"));
@@ -498,7 +512,12 @@ impl<'e> Cluster<'e> {
     }
 
     pub fn member(&self, id: &str) -> Option<&Member<'e>> {
-        self.members.iter().find(|member| member.id == id)
+        self.all().find(|member| member.id == id)
+    }
+
+    /// The members, and then the shadows.
+    pub fn all(&self) -> impl Iterator<Item = &Member<'e>> {
+        self.members.iter().chain(&self.shadows)
     }
 
     /// How long ago a Unix time was, in seconds.

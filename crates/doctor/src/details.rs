@@ -47,7 +47,7 @@ pub struct LinkDetails {
 /// In the order of [`crate::Diagnosis::members`].
 pub fn member_details(evidence: &Evidence) -> Vec<MemberDetails> {
     let cluster = Cluster::new(evidence);
-    cluster.members.iter().map(|member| describe(&cluster, member)).collect()
+    cluster.all().map(|member| describe(&cluster, member)).collect()
 }
 
 fn describe<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> MemberDetails {

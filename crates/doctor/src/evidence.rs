@@ -103,6 +103,8 @@ pub struct Probe {
     pub response_times_us: Vec<u64>,
     /// The expiry of the certificate that it serves, in Unix time.
     pub certificate_expiry_seconds: Option<i64>,
+    /// From when that certificate is valid.
+    pub certificate_start_seconds: Option<i64>,
     /// The key through which Kubernetes compacts exists.
     pub is_kubernetes: bool,
     /// The key of the prefix quotas exists. Checked only for a member without a recorder.

@@ -3,7 +3,7 @@
 use crate::Finding;
 use crate::cluster::{Cluster, Member, State};
 use crate::render::count;
-use crate::rules::{missing_proof, names, zone_summary};
+use crate::rules::{Findings, missing_proof, names, zone_summary};
 
 /// The findings with which a member that serves a read still does not count as working.
 const DISABLING: [&str; 4] = ["hung-disk", "member-quarantined", "members-differ", "member-unfit"];
@@ -21,22 +21,20 @@ const FAILING: [&str; 9] = [
 
 pub(crate) struct Headline<'d, 'e> {
     pub cluster: &'d Cluster<'e>,
-    pub findings: &'d [Finding],
+    pub findings: &'d Findings,
 }
 
 impl<'d, 'e> Headline<'d, 'e> {
     fn has(&self, id: &str) -> bool {
-        self.findings.iter().any(|finding| finding.id == id)
+        self.findings.has(&[id])
     }
 
-    fn is_about(&self, ids: &[&str], member: &Member<'_>) -> bool {
-        self.findings
-            .iter()
-            .any(|finding| ids.contains(&finding.id) && finding.member == member.name)
+    pub fn disabling_finding(&self, member: &Member<'_>) -> Option<&'static str> {
+        DISABLING.into_iter().find(|id| self.findings.is_about(&[id], member))
     }
 
     fn members_with(&self, ids: &[&str]) -> String {
-        names(self.cluster.members.iter().filter(|member| self.is_about(ids, member)))
+        names(self.cluster.members.iter().filter(|member| self.findings.is_about(ids, member)))
     }
 
     fn is_unknown(&self, member: &Member<'_>) -> bool {
@@ -45,14 +43,14 @@ impl<'d, 'e> Headline<'d, 'e> {
 
     fn working(&self) -> impl Iterator<Item = &'d Member<'e>> {
         let works =
-            |member: &&Member<'_>| member.is_up() && member.serves_reads() && !self.is_about(&DISABLING, member);
+            |member: &&Member<'_>| member.is_up() && member.serves_reads() && self.disabling_finding(member).is_none();
         self.cluster.voters().filter(works).filter(|member| !self.is_unknown(member))
     }
 
     /// The cluster as a whole does not work, although each member may.
-    fn has_no_margin(&self) -> bool {
+    pub fn has_no_margin(&self) -> bool {
         let has_no_majority = |finding: &Finding| finding.id == "members-differ" && finding.member.is_empty();
-        self.has("writes-stalled") || self.has("servers-share-id") || self.findings.iter().any(has_no_majority)
+        self.has("writes-stalled") || self.has("servers-share-id") || self.findings.list.iter().any(has_no_majority)
     }
 
     /// Scripts take `None` for a lost quorum, so a served read gives a margin of 0 even if the voters are unknown.
@@ -68,7 +66,7 @@ impl<'d, 'e> Headline<'d, 'e> {
 
     pub fn text(&self) -> String {
         if self.cluster.members.is_empty() {
-            if self.findings.iter().any(|finding| finding.id == "member-waiting") {
+            if self.has("member-waiting") {
                 return "No member runs at these endpoints yet.".to_owned();
             }
             return "No endpoint responded, so the state of the cluster is unknown.".to_owned();

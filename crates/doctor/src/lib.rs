@@ -15,6 +15,8 @@ mod metrics;
 mod render;
 mod rules;
 mod servers;
+#[doc(hidden)]
+pub mod stopping;
 #[cfg(test)]
 mod tests;
 
@@ -99,17 +101,18 @@ pub fn diagnose(evidence: &Evidence) -> Diagnosis {
     };
     Diagnosis {
         severity: findings
+            .list
             .iter()
             .map(|finding| finding.severity)
             .fold(Severity::Healthy, Severity::max),
         summary: headline.text(),
         failures_tolerated: headline.failures_tolerated(),
-        members: cluster.members.iter().map(|member| summarize(&cluster, member)).collect(),
+        members: cluster.all().map(|member| summarize(&cluster, member)).collect(),
         unchecked: rules::unchecked(&cluster)
             .iter()
             .map(|text| compat::strconv::printable(text))
             .collect(),
-        findings,
+        findings: findings.list,
     }
 }
 
@@ -121,20 +124,11 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
         id: member.id.clone(),
         role: match leader {
             Some(leader) if leader.id == member.id => "leader",
+            _ if member.is_shadow() => "shadow",
             _ if member.is_learner => "learner",
             _ => "follower",
         },
-        state: match member.state {
-            _ if cluster.separate_servers(member).is_some() => "several servers",
-            State::Unknown | State::Down if member.is_waiting => "waiting",
-            State::Responding => member.condition(),
-            State::Heard => "up, not examined",
-            State::Partitioned => "partitioned",
-            State::Stray => "in another cluster",
-            State::Unknown => "unknown",
-            State::Down => "down",
-            State::NeverStarted => "never started",
-        },
+        state: state_name(cluster, member),
         version: member.version().map_or_else(String::new, |version| {
             format!(
                 "{} {}",
@@ -152,5 +146,19 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             .map(|seconds| seconds * 1e3),
         database_bytes,
         quota_bytes,
+    }
+}
+
+fn state_name(cluster: &Cluster<'_>, member: &Member<'_>) -> &'static str {
+    match member.state {
+        _ if cluster.separate_servers(member).is_some() => "several servers",
+        State::Unknown | State::Down if member.is_waiting => "waiting",
+        State::Responding => member.condition(),
+        State::Heard => "up, not examined",
+        State::Partitioned => "partitioned",
+        State::Stray => "in another cluster",
+        State::Unknown => "unknown",
+        State::Down => "down",
+        State::NeverStarted => "never started",
     }
 }

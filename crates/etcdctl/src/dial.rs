@@ -78,9 +78,11 @@ impl Dialler {
     }
 
     /// When the endpoint's certificate expires, in Unix time; `None` without TLS or a handshake.
-    pub async fn server_expiry(&self, endpoint: &Endpoint) -> Option<i64> {
+    pub async fn server_validity(&self, endpoint: &Endpoint) -> Option<std::ops::Range<i64>> {
         let tls = self.tls.as_ref().filter(|_| endpoint.is_tls)?;
-        tls.server_expiry(endpoint, client::open(&endpoint.target).await.ok()?).await.ok()?
+        tls.server_validity(endpoint, client::open(&endpoint.target).await.ok()?)
+            .await
+            .ok()?
     }
 
     fn warn_unreachable(&self, endpoint: &Endpoint, reason: &str) {

@@ -66,7 +66,8 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.placement.requireEvenZones }}
           labelSelector: {{ toJson $members }}
-      terminationGracePeriodSeconds: 30
+      # 60 s for the preStop hook, and 30 s for the member.
+      terminationGracePeriodSeconds: 90
       containers:
         - name: etcd
           {{- include "quorate.container" . | nindent 10 }}
@@ -129,6 +130,11 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          # Readiness and the disruption budget do not show whether the other members could keep a quorum.
+          lifecycle:
+            preStop:
+              exec:
+                command: [etcdctl, member, ok-to-stop, --self, --wait, --wait-timeout=55s]
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

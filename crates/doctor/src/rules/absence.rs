@@ -4,7 +4,7 @@ use api::pb::quorate::Event;
 
 use super::connections::{Fault, Port, fault};
 use super::network::peer_fault;
-use super::{finding, urls_for_shell, warning};
+use super::{Findings, finding, urls_for_shell, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::time;
 use crate::{Finding, Severity};
@@ -114,7 +114,16 @@ pub(super) fn failed_start(cluster: &Cluster<'_>, member: &Member<'_>) -> Option
     ))
 }
 
-pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn voters(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    absent(cluster, cluster.voters())
+}
+
+/// The absence of a learner causes nothing.
+pub(super) fn learners(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    absent(cluster, cluster.members.iter().filter(|member| member.is_learner))
+}
+
+fn absent<'c, 'e: 'c>(cluster: &Cluster<'e>, members: impl Iterator<Item = &'c Member<'e>>) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let id = &member.id;
         let urls = member.info.map(|info| info.peer_urls.join(",")).unwrap_or_default();
@@ -245,11 +254,11 @@ pub(super) fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
             &advice,
         ))
     };
-    cluster.members.iter().filter_map(describe).collect()
+    members.filter_map(describe).collect()
 }
 
 /// The others hear such a member, or cannot tell, so it does not count as down.
-pub(super) fn unresponsive(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unresponsive(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let is_silent = matches!(member.state, State::Heard | State::Unknown) && member.accepts_connections?;
         let (evidence, advice) = match cluster.serves_reads() && member.state == State::Heard {
@@ -270,7 +279,7 @@ pub(super) fn unresponsive(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.members.iter().filter_map(describe).collect()
 }
 
-pub(super) fn waiting(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn waiting(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |probe: &crate::Probe| {
         let reason = compat::strconv::printable(probe.waiting_reason()?);
         let member = cluster

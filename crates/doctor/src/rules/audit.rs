@@ -1,6 +1,6 @@
 //! Gaps in the audit log.
 
-use super::{names, warning};
+use super::{Findings, names, warning};
 use crate::Finding;
 use crate::cluster::{Cluster, Member};
 
@@ -12,7 +12,7 @@ fn has_log(member: &Member<'_>) -> bool {
     counts.iter().any(|name| member.last(name) > Some(0.0))
 }
 
-pub(super) fn gaps(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn gaps(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let auditing = names(cluster.responding().filter(|member| has_log(member)));
     let describe = |member: &Member<'_>| {
         let (evidence, advice) = if let Some(dropped) = member.last(DROPPED).filter(|count| *count > 0.0) {

@@ -1,6 +1,6 @@
 //! Clients with expensive reads, slow or silent watches, or leaks.
 
-use super::warning;
+use super::{Findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::REVISION;
 use crate::render::{count, size, time};
@@ -33,7 +33,17 @@ pub(super) fn origin(key: &str, address: &str) -> String {
     part("at", key) + &part("from", address)
 }
 
-pub(super) fn expensive_ranges(cluster: &Cluster<'_>) -> Vec<Finding> {
+/// Ranges that can use up a member's memory, CPU or network. A slow disk also makes etcd's ranges slow, so their time
+/// counts here only at a member that lacks CPU.
+pub(super) fn large_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    ranges(cluster, |member| super::host::starvation(member).is_some())
+}
+
+pub(super) fn expensive_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    ranges(cluster, |_| true)
+}
+
+fn ranges(cluster: &Cluster<'_>, counts_time: fn(&Member<'_>) -> bool) -> Vec<Finding> {
     let recorded = |member: &Member<'_>| {
         let reads: Vec<_> = member
             .report()?
@@ -70,7 +80,8 @@ pub(super) fn expensive_ranges(cluster: &Cluster<'_>) -> Vec<Finding> {
             size(bytes),
             time(SLOW_RANGE_SECONDS)
         );
-        (slow >= MIN_LARGE_READS as f64 || bytes / ranges >= LARGE_READ_BYTES).then_some(evidence)
+        (slow >= MIN_LARGE_READS as f64 && counts_time(member) || bytes / ranges >= LARGE_READ_BYTES)
+            .then_some(evidence)
     };
     let describe = |member: &Member<'_>| {
         let find = match member.report() {
@@ -88,7 +99,7 @@ pub(super) fn expensive_ranges(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn slow_watchers(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn slow_watchers(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const SLOW_WATCHERS: &str = "etcd_debugging_mvcc_slow_watcher_total";
     let describe = |member: &Member<'_>| {
         let Some(report) = member.report() else {
@@ -122,7 +133,7 @@ pub(super) fn slow_watchers(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Such a watch is silent, and gets no error.
-pub(super) fn watches_ahead(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn watches_ahead(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const AHEAD: &str = "quorate_watch_ahead_revisions";
     let newest = cluster.responding().filter_map(|member| member.last(REVISION)).fold(0.0, f64::max);
     let describe = |member: &Member<'_>| {
@@ -141,7 +152,7 @@ pub(super) fn watches_ahead(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// A leak goes on at about the rate that has built it up.
-pub(super) fn leaks(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn leaks(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>,
                     (id, noun, many, advice): (&'static str, &str, f64, &str),
                     count: fn(&Scrape) -> Option<f64>| {

@@ -1,6 +1,6 @@
 //! Members whose data is, or was, damaged or different.
 
-use super::{finding, names, warning};
+use super::{Findings, finding, names, warning};
 use crate::cluster::{Cluster, Member};
 use crate::render::time;
 use crate::{Finding, Severity};
@@ -8,7 +8,7 @@ use crate::{Finding, Severity};
 /// A member that is damaged again in this time does not repair itself.
 const REPEAT_SECONDS: f64 = 86_400.0;
 
-pub(super) fn quarantined(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn quarantined(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let cause = match member.scrapes().last()?.label("quorate_quarantined", "evidence")? {
             "hash" => "most members have another hash",
@@ -23,7 +23,7 @@ pub(super) fn quarantined(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn members_differ(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn members_differ(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let Some(groups) = cluster.unequal_revisions().or_else(|| cluster.unequal_hashes()) else {
         return Vec::new();
     };
@@ -48,7 +48,7 @@ pub(super) fn members_differ(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
 }
 
-pub(super) fn repaired(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn repaired(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let age = cluster.age(member.last("quorate_last_repair_timestamp_seconds").filter(|at| *at > 0.0)?);
         let evidence = format!(

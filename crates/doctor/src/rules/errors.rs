@@ -6,8 +6,8 @@ use api::pb::quorate::Failure;
 
 use super::clients::origin;
 use super::connections::{Port, fault};
-use super::symptoms::FIX_CAUSES;
-use super::warning;
+use super::symptoms::is_known_to_fail;
+use super::{Findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::label;
 use crate::render::{size, time};
@@ -235,7 +235,7 @@ fn failures<'e>(member: &Member<'e>) -> impl Iterator<Item = &'e Failure> + Clon
     member.report().into_iter().flat_map(|report| &report.failures)
 }
 
-pub(super) fn requests(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn requests(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let known = |failure: &Failure| ERRORS.iter().find(|(phrase, ..)| failure.error.contains(phrase));
     let lasts = |failure: &&Failure| match known(failure).map_or(Counts::Never, |(_, counts, ..)| *counts) {
         Counts::IfRepeated => recurs(failure, u64::MAX),
@@ -262,7 +262,8 @@ pub(super) fn requests(cluster: &Cluster<'_>) -> Vec<Finding> {
                 let (evidence, _, is_own) = counted?;
                 let advice = match is_own {
                     true => "Find the client that gets this error in the clients' logs.".to_owned(),
-                    false => format!("{FIX_CAUSES} read the errors in the clients' logs and the member's."),
+                    false if is_known_to_fail(earlier, member) => return None,
+                    false => earlier.advice_for_symptom("read the errors in the clients' logs and the member's."),
                 };
                 (
                     evidence + &failure.map(|failure| format!(" {}", describe(failure))).unwrap_or_default(),
@@ -276,7 +277,7 @@ pub(super) fn requests(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Handshakes that fail for another reason than a certificate. Port scans and stalled clients are not among them.
-pub(super) fn handshakes(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn handshakes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let explain = |failure: &Failure| {
         let is_handshake = failure.method == "client-connection" && !failure.error.contains("certificate");
         let fault = fault([&*failure.error]).filter(|fault| is_handshake && fault.is_about_protocols())?;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use compat::strconv::printable;
 
-use super::{LARGE_PING, warning};
+use super::{Findings, LARGE_PING, warning};
 use crate::Finding;
 use crate::cluster::{Cluster, Member};
 use crate::metrics::label;
 use crate::render::time;
 
 /// As in the alert `EtcdStandbyLagging`.
-const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
+pub(super) const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
 /// With these, a member is degraded and not stalled: its calls still complete.
 const SLOW_CAUSES: [&str; 4] = ["database-stalled", "slow-disk", "slow-cpu", "lagging"];
 
@@ -40,7 +40,7 @@ fn explain(cause: &str) -> (&'static str, String) {
     (evidence, advice.to_owned())
 }
 
-pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unfit(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (labels, _) = member.scrapes().last()?.each("quorate_unfit").find(|(_, value)| *value > 0.0)?;
         // A quarantine has its own finding.
@@ -63,7 +63,7 @@ pub(super) fn unfit(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter(|_| cluster.has_leader()).filter_map(describe).collect()
 }
 
-pub(super) fn lagging_standby(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn lagging_standby(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let evidence = match member.last("quorate_replication_lag_seconds") {
             Some(lag) if lag <= MAX_STANDBY_LAG_SECONDS => return None,

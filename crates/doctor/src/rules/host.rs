@@ -2,7 +2,7 @@
 
 use api::pb::quorate::StageTime;
 
-use super::{finding, warning};
+use super::{Findings, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::COMMITTED;
 use crate::render::time;
@@ -25,7 +25,7 @@ const MIN_LOST_SECONDS: f64 = 0.25;
 const THROTTLED_SHARE: f64 = 0.1;
 const MAX_SKEW_MS: i64 = 1000;
 
-pub(super) fn hung_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn hung_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let pending = |member: &Member<'_>| {
         let in_flight = &member.report()?.in_flight;
         DISK_STAGES.iter().find_map(|(stage, name, limit)| {
@@ -54,7 +54,7 @@ pub(super) fn hung_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn slow_disk(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn slow_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (count, median, p99, when) = fsync_times(member)?;
         let times = if median >= SLOW_MEDIAN_SECONDS {
@@ -139,31 +139,34 @@ fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
     current.or_else(recorded).or_else(|| scraped(None, "since it started"))
 }
 
-pub(super) fn cpu(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn throttled(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (mut throttled, mut total) = (0.0, 0.0);
         for interval in member.intervals(10) {
             throttled += interval.throttled_ms as f64 / 1e3;
             total += interval.duration_ms as f64 / 1e3;
         }
-        if throttled > (THROTTLED_SHARE * total).max(0.5) {
-            let evidence = format!(
-                "Its cgroup's CPU limit throttled it for {} in the last {}.",
-                time(throttled),
-                time(total)
-            );
-            let advice = "Raise or remove the limit: resources.limits.cpu, or `systemctl set-property etcd CPUQuota=`.";
-            return Some(warning("cpu-throttled", member, &evidence, advice));
-        }
-        let advice = "Look for other load, steal time, swapping and CPU limits on its host, starting with `vmstat 1`.";
-        Some(warning(
-            "cpu-starved",
-            member,
-            &late_wakeups(member).or_else(|| late_responses(member))?,
-            advice,
-        ))
+        let evidence = format!(
+            "Its cgroup's CPU limit throttled it for {} in the last {}.",
+            time(throttled),
+            time(total)
+        );
+        let advice = "Raise or remove the limit: resources.limits.cpu, or `systemctl set-property etcd CPUQuota=`.";
+        (throttled > (THROTTLED_SHARE * total).max(0.5)).then(|| warning("cpu-throttled", member, &evidence, advice))
     };
     cluster.responding().filter_map(describe).collect()
+}
+
+pub(super) fn starved(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let advice = "Look for other load, steal time, swapping and CPU limits on its host, starting with `vmstat 1`.";
+    let members = cluster.responding().filter(|member| !earlier.is_about(&["cpu-throttled"], member));
+    members
+        .filter_map(|member| Some(warning("cpu-starved", member, &starvation(member)?, advice)))
+        .collect()
+}
+
+pub(super) fn starvation(member: &Member<'_>) -> Option<String> {
+    late_wakeups(member).or_else(|| late_responses(member))
 }
 
 fn late_wakeups(member: &Member<'_>) -> Option<String> {
@@ -196,7 +199,7 @@ fn late_responses(member: &Member<'_>) -> Option<String> {
 }
 
 /// Members are compared with each other, so this host's clock only breaks a tie.
-pub(super) fn clock(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn clock(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let offset = |member: &Member<'_>| member.probes.iter().find_map(|probe| probe.clock_offset_ms);
     let mut offsets: Vec<(i64, i64)> = cluster.responding().filter_map(offset).collect();
     offsets.sort_unstable();

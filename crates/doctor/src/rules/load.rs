@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::pb::quorate::TrafficRow;
 
 use super::host::FSYNC;
-use super::{LARGE_PING, finding, symptoms, warning};
+use super::{Findings, LARGE_PING, finding, findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::{APPLIED, COMMITTED, label};
 use crate::render::size;
@@ -175,31 +175,38 @@ fn network(cluster: &Cluster<'_>) -> Option<Finding> {
         .then(|| finding("network-delays", Severity::Warning, None, evidence, &advice))
 }
 
-/// The cause that belongs in front of the findings, if there is one.
-pub(super) fn cause(cluster: &Cluster<'_>, findings: &[Finding]) -> Option<Finding> {
-    let first = findings.first().map(|finding| finding.id);
-    let is_unexplained = findings.first().is_some_and(symptoms::is_unexplained);
-    let is_affected = |member: &&Member<'_>| match first {
-        Some("cpu-starved") => cores(member) >= BUSY_CORES,
-        Some("slow-link" | "packet-loss") => ["received", "sent"]
+fn heaviest(cluster: &Cluster<'_>, is_affected: impl Fn(&Member<'_>) -> bool) -> Option<Finding> {
+    let loads = cluster.responding().filter(|member| is_affected(member)).filter_map(heavy_load);
+    loads.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, finding)| finding)
+}
+
+/// The cause of what would otherwise be the first finding, if there is one.
+pub(super) fn cause(cluster: &Cluster<'_>, first: &Finding) -> Option<Finding> {
+    let is_unexplained = findings::is_unexplained(first);
+    let is_affected = |member: &Member<'_>| match first.id {
+        "cpu-starved" => cores(member) >= BUSY_CORES,
+        "slow-link" | "packet-loss" => ["received", "sent"]
             .iter()
             .any(|it| member.rate(&format!("etcd_network_client_grpc_{it}_bytes_total")) >= HEAVY_BYTES),
-        Some("lagging-follower" | "member-unfit" | "memory-nearly-used" | "slow-watchers") => true,
-        Some(_) => is_unexplained,
-        None => {
-            let is_delayed = |(slow, all): (f64, f64)| slow >= (DELAYED_SHARE * all).max(3.0);
-            delayed(member, "etcd_server_request_duration_seconds").is_some_and(is_delayed)
-        }
+        "lagging-follower" | "member-unfit" | "memory-nearly-used" | "slow-watchers" => true,
+        _ => is_unexplained,
     };
-    let heaviest = cluster
-        .responding()
-        .filter(is_affected)
-        .filter_map(heavy_load)
-        .max_by(|a, b| a.0.total_cmp(&b.0));
-    let waits =
-        is_unexplained && matches!(first, Some("requests-slow" | "reads-fail" | "writes-stalled" | "writes-fail"));
-    heaviest
-        .map(|(_, finding)| finding)
-        .or_else(|| cluster.responding().filter(|_| is_unexplained).find_map(maintenance))
-        .or_else(|| network(cluster).filter(|_| waits))
+    let heavy = heaviest(cluster, is_affected);
+    if heavy.is_some() || !is_unexplained {
+        return heavy;
+    }
+    let waits = matches!(first.id, "requests-slow" | "reads-fail" | "writes-stalled" | "writes-fail");
+    let compacting = cluster.responding().find_map(maintenance);
+    compacting.or_else(|| if waits { network(cluster) } else { None })
+}
+
+/// Load that delays requests, although too little for any other finding.
+pub(super) fn delays(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    if !earlier.is_empty() {
+        return Vec::new();
+    }
+    let is_delayed = |(slow, all): (f64, f64)| slow >= (DELAYED_SHARE * all).max(3.0);
+    Vec::from_iter(heaviest(cluster, |member| {
+        delayed(member, "etcd_server_request_duration_seconds").is_some_and(is_delayed)
+    }))
 }

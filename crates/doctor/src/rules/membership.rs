@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::connections::{Port, fault};
-use super::{absence, finding, names, warning};
+use super::{Findings, absence, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::{count, time};
 use crate::{Finding, Probe, Severity};
 
+pub(super) const NO_QUORUM: [&str; 2] = ["quorum-lost", "quorum-unreachable"];
 /// A rolling restart of three members causes up to three.
 const MAX_ELECTIONS: usize = 3;
 const ELECTION_WINDOW_SECONDS: f64 = 900.0;
@@ -40,27 +41,45 @@ fn why_unreachable(cluster: &Cluster<'_>) -> (&'static str, &'static str) {
     }
 }
 
-pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
-    if cluster.members.is_empty() {
-        let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
-        let (meaning, advice) = if cluster.evidence.probes.iter().any(|probe| probe.waiting_reason().is_some()) {
-            ("A process that waits serves no client.", "Read the finding member-waiting.")
-        } else {
-            why_unreachable(cluster)
-        };
-        let evidence = format!("{}. {meaning}", failures.join("; "));
-        return vec![finding("unreachable", Severity::Critical, None, evidence.trim_end(), advice)];
-    }
-    if cluster.serves_reads() {
+pub(super) fn unreachable(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    if !cluster.members.is_empty() {
         return Vec::new();
     }
-    let (unknown, absent): (Vec<_>, Vec<_>) = cluster
-        .voters()
-        .filter(|member| !member.is_up())
-        .partition(|member| member.state == State::Unknown && !member.is_waiting);
-    let (up, needed) = (cluster.voters().count() - absent.len() - unknown.len(), cluster.quorum());
+    let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
+    let (meaning, advice) = if earlier.has(&["member-waiting"]) {
+        ("A process that waits serves no client.", "Read the finding member-waiting.")
+    } else {
+        why_unreachable(cluster)
+    };
+    let evidence = format!("{}. {meaning}", failures.join("; "));
+    vec![finding("unreachable", Severity::Critical, None, evidence.trim_end(), advice)]
+}
+
+/// With voters that are gone, the lost quorum comes first. Otherwise whatever keeps them from electing a leader does.
+pub(super) fn quorum_of_absent_voters(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let is_gone = |voter: &Member<'_>| {
+        matches!(voter.state, State::Down | State::Stray)
+            || voter.state == State::Unknown && voter.accepts_connections == Some(false)
+    };
+    let mut found = quorum(cluster, earlier);
+    found.retain(|finding| finding.id == "quorum-unreachable" || cluster.voters().any(is_gone));
+    found
+}
+
+pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    if cluster.members.is_empty() || cluster.serves_reads() {
+        return Vec::new();
+    }
+    let absent: Vec<_> = cluster.voters().filter(|member| !member.is_up()).collect();
+    let is_unknown = |member: &&Member<'_>| member.state == State::Unknown && !member.is_waiting;
+    let unknown: Vec<_> = absent.iter().copied().filter(is_unknown).collect();
+    let (up, needed) = (cluster.voters().count() - absent.len(), cluster.quorum());
     let fails = !cluster.has_leader() || cluster.responding().any(|member| member.read_error().is_some());
-    if !unknown.is_empty() && up + unknown.len() >= needed && (up < needed || !fails) {
+    if !fails && !unknown.is_empty() && up + unknown.len() >= needed {
+        return Vec::new();
+    }
+    // The members that respond are in no quorum, so one would have to consist of the unknown members alone.
+    if unknown.len() >= needed {
         let absent = names(unknown.iter().copied());
         let (reason, check) = match unknown.iter().find_map(|member| absence::obstacle(cluster, member)) {
             Some((meaning, check)) => (format!("They cannot connect to {absent}. {meaning}"), check),
@@ -72,14 +91,15 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
                         .find_map(|member| absence::reason(cluster, member))
                         .unwrap_or_default()
                 ),
-                "Run `etcdctl doctor` on one of their hosts, and check the network between the hosts.",
+                "Check whether their hosts run. If they do, run `etcdctl doctor` on one, and check the network between the hosts.",
             ),
         };
         let evidence = format!("The members that respond have no quorum. {reason}");
-        let advice = &format!("{check} Recover nothing while they may be running: that would create a second cluster.");
-        return Vec::from_iter(
-            fails.then(|| finding("quorum-unreachable", Severity::Critical, None, &evidence, advice)),
+        let advice = format!(
+            "{check} Recover nothing while they may be running: that would create a second cluster. If they are lost for good, \
+             stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
         );
+        return vec![finding("quorum-unreachable", Severity::Critical, None, &evidence, &advice)];
     }
     let is_never_started = absent.iter().all(|member| member.state == State::NeverStarted);
     let (evidence, advice) = if up < needed {
@@ -100,8 +120,8 @@ pub(super) fn quorum(cluster: &Cluster<'_>) -> Vec<Finding> {
                 "Start the member that was added. If that is impossible, stop a survivor and run \
                  `etcdutl recover --data-dir=DIR --dry-run` there: removing a member needs a quorum."
             } else {
-                "Start the absent members with their data directories. Only if you have seen on their hosts that their \
-                 data is lost, stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
+                "Start the absent members with their data directories, or restore the network to them. Only if you know \
+                 that their hosts or their data are lost, stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
             },
         )
     } else if !cluster.has_leader() {
@@ -124,7 +144,7 @@ fn provokes_elections(member: &Member<'_>) -> Option<String> {
     (member.flag("pre-vote") == Some("false")).then_some(deposes)
 }
 
-pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn elections(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let advice = "Check the leaders' logs for restarts, and their CPU, disk and network. Keep --election-timeout at least ten \
                   times the round trip. `etcdctl console` shows what happened around each election.";
     let settings = cluster.responding().find_map(provokes_elections).unwrap_or_default();
@@ -167,7 +187,7 @@ pub(super) fn elections(cluster: &Cluster<'_>) -> Vec<Finding> {
     Vec::from_iter(frequent.map(|evidence| finding("frequent-elections", Severity::Warning, None, &evidence, advice)))
 }
 
-pub(super) fn foreign_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn foreign_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let foreign = |probe: &Probe| {
         let is_foreign = |id: &&str| cluster.member(id).is_none() || probe.other_cluster(cluster.evidence).is_some();
         let is_stray = |id: &str| cluster.member(id).is_some_and(|member| member.state == State::Stray);
@@ -180,7 +200,7 @@ pub(super) fn foreign_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.evidence.probes.iter().filter_map(foreign).collect()
 }
 
-pub(super) fn mixed_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn mixed_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |probe: &Probe| {
         let ids = BTreeSet::from_iter(probe.responders.values().map(String::as_str).filter(|id| !id.is_empty()));
         let ids = Vec::from_iter(ids);
@@ -192,7 +212,7 @@ pub(super) fn mixed_endpoints(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.evidence.probes.iter().filter_map(describe).collect()
 }
 
-pub(super) fn shared_ids(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn shared_ids(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let advice = "Delete no data: each server may hold acknowledged writes that the others lack. Stop the clients, and \
                   save each server's data with `etcdctl snapshot save --endpoints=URL FILE`. Then follow the runbook \
                   \"Separate servers share an ID\". A restart with another --initial-cluster does not join them.";
@@ -213,10 +233,9 @@ pub(super) fn shared_ids(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.members.iter().filter_map(describe).collect()
 }
 
-pub(super) fn waiting_learners(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let lagging = super::network::lagging(cluster);
+pub(super) fn waiting_learners(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
-        let keeps_up = member.state == State::Responding && !lagging.iter().any(|found| found.member == member.name);
+        let keeps_up = member.state == State::Responding && !earlier.is_about(&["lagging-follower"], member);
         let advice = format!(
             "If it should vote, run `etcdctl member promote {}`. If it is a permanent copy, start it with Quorate's --standby.",
             member.id
@@ -234,9 +253,9 @@ pub(super) fn waiting_learners(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn even_count(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn even_count(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let voters = cluster.voters().count();
-    if cluster.evidence.members.is_empty() || voters % 2 == 1 || voters == 0 || !quorum(cluster).is_empty() {
+    if cluster.evidence.members.is_empty() || voters % 2 == 1 || voters == 0 || earlier.has(&NO_QUORUM) {
         return Vec::new();
     }
     let evidence = format!(

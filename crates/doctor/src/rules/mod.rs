@@ -6,17 +6,18 @@ mod clients;
 mod connections;
 mod damage;
 mod errors;
+mod findings;
 mod fitness;
 mod host;
 mod load;
 mod membership;
 mod network;
-mod order;
 mod peer_ports;
 mod proof;
 mod quotas;
 mod resources;
 mod settings;
+mod shadow;
 mod stalls;
 mod storage;
 mod symptoms;
@@ -27,21 +28,23 @@ use crate::cluster::{Cluster, Member, State};
 use crate::{Finding, Severity};
 
 pub(crate) use connections::is_local;
+pub(crate) use findings::Findings;
 pub(crate) use fitness::zone_summary;
-pub(crate) use proof::missing_proof;
+pub(crate) use proof::{Gap, missing_proof};
 
 /// A fixed size would pass on a network with jumbo frames.
 const LARGE_PING: &str = "`ping -M do -s SIZE HOST`, with the MTU from `ip link` less 28 as SIZE";
 
-type Rule = fn(&Cluster<'_>) -> Vec<Finding>;
+type Rule = fn(&Cluster<'_>, &Findings) -> Vec<Finding>;
 
-/// A rule's findings can be effects of those before it; `order` has the exceptions.
-/// Past events and lasting risks come last.
+/// A rule sees the findings of those before it, which can be its causes. A condition that is a cause only in some
+/// situations has a second rule for those, further up. Past events and lasting risks come last.
 const RULES: &[Rule] = &[
     membership::shared_ids,
-    membership::quorum,
+    membership::quorum_of_absent_voters,
     settings::expired_certificates,
-    absence::absent,
+    network::wrong_peer_urls,
+    absence::voters,
     membership::mixed_endpoints,
     damage::quarantined,
     damage::members_differ,
@@ -49,18 +52,26 @@ const RULES: &[Rule] = &[
     settings::rejected_certificates,
     errors::handshakes,
     resources::descriptors,
-    absence::unresponsive,
+    network::links_without_leader,
     absence::waiting,
+    membership::unreachable,
+    absence::unresponsive,
     storage::defragmenting,
     host::hung_disk,
     resources::disk_space,
+    storage::alarm,
+    host::throttled,
+    clients::large_ranges,
+    clients::leaks,
     resources::memory,
-    host::cpu,
+    host::starved,
     resources::restarts,
-    network::unreachable,
+    network::links,
     network::packet_loss,
     network::slow_links,
     host::slow_disk,
+    membership::quorum,
+    absence::learners,
     stalls::applies,
     storage::no_compaction,
     storage::quota,
@@ -70,12 +81,12 @@ const RULES: &[Rule] = &[
     fitness::unfit,
     fitness::lagging_standby,
     clients::watches_ahead,
-    clients::leaks,
     clients::slow_watchers,
     symptoms::writes,
     symptoms::reads,
     errors::requests,
     settings::local_client_urls,
+    resources::several_crashes,
     proof::unreached,
     storage::backup,
     audit::gaps,
@@ -96,15 +107,24 @@ const RULES: &[Rule] = &[
     membership::even_count,
     storage::ephemeral_backup,
     proof::unverified,
+    load::delays,
+    shadow::trial,
+    peer_ports::exposed,
 ];
 
-pub(crate) fn run(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(cluster)).collect();
-    order::causes_first(cluster, &mut findings);
-    findings.splice(..0, load::cause(cluster, &findings));
-    findings.iter_mut().take(1).for_each(symptoms::omit_reference_to_causes);
-    // These explain no symptom, so the steps above must not take one for a cause.
-    findings.extend(peer_ports::exposed(cluster));
+pub(crate) fn run(cluster: &Cluster<'_>) -> Findings {
+    let mut findings = Findings::default();
+    for rule in RULES {
+        let mut found = rule(cluster, &findings);
+        // Heavy load is a finding only as the cause of another.
+        if findings.is_empty()
+            && let Some(load) = found.first().and_then(|first| load::cause(cluster, first))
+        {
+            findings.add(vec![load]);
+            found = rule(cluster, &findings);
+        }
+        findings.add(found);
+    }
     findings
 }
 

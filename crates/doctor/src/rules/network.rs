@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::connections::{Fault, Port, fault, is_local};
-use super::{LARGE_PING, finding, names, urls_for_shell, warning};
+use super::{Findings, LARGE_PING, finding, names, urls_for_shell, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::evidence::{ADVERTISED_PEER_URLS, LISTEN_PEER_URLS};
 use crate::metrics::{APPLIED, COMMITTED};
@@ -40,7 +40,22 @@ pub(super) fn peer_fault<'c, 'e: 'c>(
     fault(errors.into_iter().chain(rejections))
 }
 
-pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn wrong_peer_urls(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let mut found = links(cluster, earlier);
+    found.retain(|finding| finding.id == "wrong-peer-url");
+    found
+}
+
+/// In a cluster that has a leader, a link is more often down because of its member's disk or CPU.
+pub(super) fn links_without_leader(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    if cluster.has_leader() {
+        Vec::new()
+    } else {
+        links(cluster, earlier)
+    }
+}
+
+pub(super) fn links(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let is_on_one_host =
         |member: &&Member<'_>| member.info.is_none_or(|info| info.peer_urls.iter().all(|it| is_local(it)));
     let describe = |member: &Member<'_>| {
@@ -115,19 +130,17 @@ pub(super) fn unreachable(cluster: &Cluster<'_>) -> Vec<Finding> {
         let evidence = format!("{failure}, and the opposite direction {reverse}.{meaning}{listens}");
         Some(warning(id, member, &evidence, advice))
     };
-    let mut findings: Vec<Finding> = cluster
+    cluster
         .members
         .iter()
         .filter(|member| member.is_up() || member.state == State::Partitioned)
         .filter_map(describe)
-        .collect();
-    findings.sort_by_key(|finding| finding.id != "wrong-peer-url");
-    findings
+        .collect()
 }
 
 /// The counters cover the member's network namespace, so they cannot name the peer, and need a delayed request as a sign
 /// that the loss concerns the cluster.
-pub(super) fn packet_loss(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn packet_loss(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     // Whatever is sent over a link that is down is retransmitted too.
     let is_absent = |member: &Member<'_>| {
         !member.is_up()
@@ -165,7 +178,7 @@ pub(super) fn packet_loss(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Blames the member that the most slow links have in common, until none is left.
-pub(super) fn slow_links(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn slow_links(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let pairs = cluster
         .responding()
         .flat_map(|from| cluster.members.iter().filter(|to| to.is_up()).map(move |to| (from, to)));
@@ -217,7 +230,7 @@ pub(super) fn slow_links(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Lag in time, not in entries: it has not applied at the end what the leader had committed at the start.
-pub(super) fn lagging(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn lagging(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let leader = cluster.leader().filter(|_| member.is_up())?;
         let (start, end) = (leader.scrapes().first()?, member.scrapes().last()?);

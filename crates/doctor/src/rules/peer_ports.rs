@@ -1,6 +1,6 @@
 //! Peer ports that let the doctor in, although it is no member.
 
-use super::{finding, names};
+use super::{Findings, finding, names};
 use crate::cluster::{Cluster, Member};
 use crate::{Finding, PeerAccess, Severity};
 
@@ -19,7 +19,7 @@ fn never_had_users(cluster: &Cluster<'_>) -> bool {
     revisions.reduce(f64::max).is_some_and(|revision| revision <= 1.0)
 }
 
-pub(super) fn exposed(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn exposed(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let report = |access, id, severity, what: &str, advice: &str| {
         let members: Vec<_> = cluster
             .members

@@ -1,7 +1,7 @@
 //! What keeps a cluster without a known problem from being called healthy.
 
 use super::connections::{Port, fault, is_local};
-use super::{finding, names};
+use super::{Findings, finding, names};
 use crate::cluster::{Cluster, Member, State};
 use crate::servers::has_uncompared_endpoints;
 use crate::{Finding, Probe, Severity};
@@ -86,7 +86,7 @@ fn why_unreached(member: &Member<'_>) -> Option<(&'static str, &'static str)> {
     Some((fault.meaning, fault.advice(Port::Client)))
 }
 
-pub(super) fn unreached(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let why = cluster.members.iter().find_map(why_unreached);
     let describe = |members: &[&Member<'_>]| {
         let mut text = format!("The doctor cannot reach {}", names(members.iter().copied()));
@@ -115,7 +115,7 @@ pub(super) fn unreached(cluster: &Cluster<'_>) -> Vec<Finding> {
     Vec::from_iter(about(cluster, Gap::Everything, "member-unknown", describe, &advice))
 }
 
-pub(super) fn unverified(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unverified(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const ROOT: &str = "Run the doctor with client URLs and, if authentication is on, the role root.";
     let reason = match &*cluster.evidence.hash_error {
         "" => String::new(),

@@ -4,7 +4,7 @@ use compat::sizes;
 use compat::strconv::parse_escaped;
 use quotas::KEY;
 
-use super::{finding, warning};
+use super::{Findings, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::label;
 use crate::{Finding, Scrape, Severity};
@@ -14,7 +14,7 @@ const NEARLY_FULL: f64 = 0.8;
 const MAX_FINDINGS: usize = 5;
 const LOADED: &str = "quorate_prefix_quotas";
 
-pub(super) fn nearly_full(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn nearly_full(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let has_quotas = |member: &&Member<'_>| member.last(LOADED).is_some_and(|count| count > 0.0);
     let Some(scrape) = cluster.responding().find(has_quotas).and_then(|member| member.scrapes().last()) else {
         return Vec::new();
@@ -64,7 +64,7 @@ pub(super) fn nearly_full(cluster: &Cluster<'_>) -> Vec<Finding> {
         .collect()
 }
 
-pub(super) fn not_enforced(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn not_enforced(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let exist = cluster.evidence.probes.iter().any(|probe| probe.has_prefix_quotas)
         || cluster
             .responding()
@@ -88,7 +88,7 @@ pub(super) fn not_enforced(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn covering_kubernetes(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn covering_kubernetes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const OWN_KEYS: &str = "/registry/masterleases/";
     let scrapes = cluster.responding().filter_map(|member| member.scrapes().last());
     let enforced = |scrape: &'_ Scrape| {

@@ -1,6 +1,6 @@
 //! What a member's process can run out of, and the restarts that follow.
 
-use super::{absence, finding, warning};
+use super::{Findings, absence, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::render::{size, time};
 use crate::{Finding, Severity};
@@ -21,7 +21,7 @@ const MAX_RESTARTS: f64 = 3.0;
 const WHY_IT_ENDED: &str =
     "Find out why it ended: `journalctl -u etcd`, `kubectl logs --previous POD`, and `dmesg` for a lack of memory.";
 
-pub(super) fn disk_space(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn disk_space(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let check = |member: &Member<'_>, dir: &str| {
         let value = |name: &str| member.last(&format!("quorate_disk_{name} dir={dir}"));
         let (free, total) = (value("available_bytes")?, value("size_bytes").filter(|total| *total > 0.0)?);
@@ -56,7 +56,7 @@ pub(super) fn disk_space(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(worst).collect()
 }
 
-pub(super) fn descriptors(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn descriptors(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (used, limit) = (member.last("process_open_fds")?, member.last("process_max_fds")?);
         let for_clients = (limit - RESERVED_FILES).max(1.0);
@@ -69,7 +69,7 @@ pub(super) fn descriptors(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn memory(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn memory(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let limit = member.last("quorate_memory_limit_bytes").filter(|limit| *limit > 0.0)?;
         let used = member
@@ -109,7 +109,7 @@ fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static
 }
 
 /// A member forgets its restarts, but those that stayed up count their lost connections to it.
-pub(super) fn restarts(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn restarts(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let uptime = cluster.uptime(member).filter(|uptime| *uptime < RECENT_SECONDS)?;
         let started = format!("It started {} ago", time(uptime.max(1.0)));
@@ -135,7 +135,13 @@ pub(super) fn restarts(cluster: &Cluster<'_>) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn unclean_stop(cluster: &Cluster<'_>) -> Vec<Finding> {
+/// Several recent crashes suggest that a member that cannot be examined is restarting too.
+pub(super) fn several_crashes(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let found = unclean_stop(cluster, earlier);
+    if found.len() > 1 { found } else { Vec::new() }
+}
+
+pub(super) fn unclean_stop(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let uptime = cluster.uptime(member).filter(|uptime| *uptime < RECENT_SECONDS)?;
         let (reason, advice) = why_it_ended(cluster, member);

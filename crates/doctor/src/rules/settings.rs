@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::pb::quorate::Failure;
 
 use super::connections::{Port, fault, is_local};
-use super::{finding, names, warning};
+use super::{Findings, finding, names, warning};
 use crate::cluster::{Cluster, MIN_REJECTIONS, Member};
 use crate::evidence::SHARED_FLAGS;
 use crate::metrics::QUOTA_BYTES;
@@ -13,36 +13,68 @@ use crate::render::time;
 use crate::{Finding, Probe, Severity};
 
 const DAY_SECONDS: f64 = 86_400.0;
-/// cert-manager renews a 90-day certificate with 30 days left.
-const WARNING_SECONDS: f64 = 21.0 * DAY_SECONDS;
-const CRITICAL_SECONDS: f64 = 3.0 * DAY_SECONDS;
+/// The time left at which a certificate is a finding: this share of its lifetime, but at most this many seconds. Issuers
+/// such as cert-manager renew with a third left. The warning matches the alert `EtcdCertificateExpiring`.
+const WARNING: (f64, f64) = (0.25, 21.0 * DAY_SECONDS);
+const CRITICAL: (f64, f64) = (0.1, 3.0 * DAY_SECONDS);
 /// Longer than an operator takes to correct a command's flags.
 const LASTING_REJECTION_SECONDS: f64 = 180.0;
 
-fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
-    let describe = |member: &Member<'_>| {
+struct Certificate<'e> {
+    flag: &'e str,
+    /// In Unix time.
+    expiry: f64,
+    /// `None` from an earlier release or its bundle.
+    start: Option<f64>,
+}
+
+impl<'e> Certificate<'e> {
+    fn all_of(member: &Member<'e>) -> Vec<Certificate<'e>> {
         let files = member.report().into_iter().flat_map(|report| &report.certificates);
-        let served = member
-            .probes
-            .iter()
-            .filter_map(|probe| probe.certificate_expiry_seconds)
-            .map(|expiry| (expiry, "cert-file"));
-        let (expiry, flag) = files.map(|file| (file.expiry_seconds, &*file.flag)).chain(served).min()?;
-        let left = -cluster.age(expiry as f64);
-        let (id, when) = match left {
-            ..=0.0 if expired => ("certificate-expired", format!("expired {} ago", time(-left))),
-            0.0..WARNING_SECONDS if !expired && left > 0.0 => {
-                ("certificate-expiring", format!("expires in {}", time(left)))
-            }
-            _ => return None,
-        };
-        let severity = if left < CRITICAL_SECONDS {
+        let files = files.map(|file| Certificate {
+            flag: &file.flag,
+            expiry: file.expiry_seconds as f64,
+            start: member.last(&format!("quorate_certificate_start_time_seconds flag={}", file.flag)),
+        });
+        let served = member.probes.iter().filter_map(|probe| {
+            Some(Certificate {
+                flag: "cert-file",
+                expiry: probe.certificate_expiry_seconds? as f64,
+                start: probe.certificate_start_seconds.map(|start| start as f64),
+            })
+        });
+        files.chain(served).collect()
+    }
+
+    fn severity(&self, left: f64) -> Severity {
+        let limit = |(share, max): (f64, f64)| self.start.map_or(max, |start| max.min(share * (self.expiry - start)));
+        if left <= 0.0 || left < limit(CRITICAL) {
             Severity::Critical
-        } else {
+        } else if left < limit(WARNING) {
             Severity::Warning
+        } else {
+            Severity::Healthy
+        }
+    }
+}
+
+fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
+    let left = |certificate: &Certificate<'_>| -cluster.age(certificate.expiry);
+    let describe = |member: &Member<'_>| {
+        let urgency = |it: &Certificate<'_>| (it.severity(left(it)), -it.expiry as i64);
+        let certificate = Certificate::all_of(member).into_iter().max_by_key(urgency)?;
+        let (left, flag) = (left(&certificate), certificate.flag);
+        let severity = certificate.severity(left);
+        if severity == Severity::Healthy || expired != (left <= 0.0) {
+            return None;
+        }
+        let (id, when) = if expired {
+            ("certificate-expired", format!("expired {} ago", time(-left)))
+        } else {
+            ("certificate-expiring", format!("expires in {}", time(left)))
         };
         let advice =
-            "Replace the file. With kubeadm, run `kubeadm certs check-expiration`, then `kubeadm certs renew`.";
+            "Replace the file. Renew it with `etcdutl cluster renew`, or under kubeadm with `kubeadm certs renew`.";
         Some(finding(
             id,
             severity,
@@ -54,11 +86,11 @@ fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
     cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn expired_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn expired_certificates(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     certificates(cluster, true)
 }
 
-pub(super) fn expiring_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn expiring_certificates(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     certificates(cluster, false)
 }
 
@@ -68,7 +100,7 @@ const REJECTION_REASONS: [(&str, &str); 3] = [
     ("missing", "they presented no certificate"),
 ];
 
-pub(super) fn rejected_certificates(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn rejected_certificates(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>, (listener, id): (&str, &'static str)| {
         let series = |name: &str| format!("quorate_rejected_certificates_{name} listener={listener}");
         let when = match (member.last(&series("streak_seconds"))?, member.change(&series("total"))) {
@@ -154,7 +186,7 @@ fn outlier<'c, 'e>(
     Some((rarest, values.join("; ")))
 }
 
-pub(super) fn unequal_flags(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unequal_flags(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     // An empty value selects the default.
     let flags = SHARED_FLAGS.map(|(name, default)| {
         (
@@ -185,7 +217,7 @@ pub(super) fn unequal_flags(cluster: &Cluster<'_>) -> Vec<Finding> {
         .collect()
 }
 
-pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn unequal_versions(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let version = |member: &Member<'_>| {
         // Only the metrics have Quorate's own version.
         if member.is_quorate() && member.scrapes().is_empty() {
@@ -210,7 +242,7 @@ pub(super) fn unequal_versions(cluster: &Cluster<'_>) -> Vec<Finding> {
     Vec::from_iter(outlier(cluster, version).map(describe))
 }
 
-pub(super) fn version_above_limit(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn version_above_limit(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let minor = |version: &str| version.strip_prefix("3.")?.parse::<u32>().ok();
     let describe = |member: &Member<'_>| {
         let version = member.scrapes().last()?.label("etcd_cluster_version", "cluster_version")?;
@@ -224,7 +256,7 @@ pub(super) fn version_above_limit(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// A client that syncs its endpoints takes them from the member list.
-pub(super) fn local_client_urls(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn local_client_urls(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let urls = &member
             .info

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::host::{DISK_ADVICE, DISK_STAGES, FSYNC};
-use super::warning;
+use super::{Findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::{APPLIED, COMMITTED, label};
 use crate::render::time;
@@ -55,7 +55,7 @@ fn apply_stall(member: &Member<'_>, (op, seconds): (&str, f64), when: &str) -> F
 }
 
 /// All members apply the same entries, so one finding is enough.
-pub(super) fn applies(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn applies(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let ended = |member: &Member<'_>| {
         let (first, last) = member.window()?;
         Some(apply_stall(member, slowest_apply(last, Some(first))?, "just now"))
@@ -126,12 +126,12 @@ fn of_etcd(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Finding> {
     Some(apply_stall(member, slowest_apply(last, None)?, &when))
 }
 
-pub(super) fn past(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn past(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| match member.report() {
         Some(_) => of_quorate(member),
         None => of_etcd(cluster, member),
     };
-    let mut has_apply = !applies(cluster).is_empty();
+    let mut has_apply = earlier.has(&["apply-stall"]);
     let is_new = |finding: &Finding| finding.id != "apply-stall" || !std::mem::replace(&mut has_apply, true);
     cluster.responding().filter_map(describe).filter(is_new).collect()
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::pb::quorate::{SpaceResponse, SpaceRow};
 
-use super::{finding, warning};
+use super::{Findings, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::{COMPACT_REVISION, IN_USE_BYTES, LAST_COMPACTION, QUOTA_BYTES, REVISION, label};
 use crate::render::{count, size, time};
-use crate::{Finding, Severity};
+use crate::{Finding, Severity, Status};
 
 /// Shares of the quota: for a forecast, a warning and a critical finding.
 const QUOTA_SHARES: (f64, f64, f64) = (0.5, 0.8, 0.95);
@@ -21,38 +21,58 @@ const COMPACTION_SECONDS: (f64, f64) = (900.0, 7200.0);
 /// The thresholds of the alerts `EtcdBackupBehind` and `EtcdBackupSnapshotOverdue`.
 const BACKUP_SECONDS: (f64, f64) = (60.0, 3600.0);
 
+/// The statuses that list the current alarms. A member that is cut off may have missed their end.
+fn statuses<'e>(cluster: &Cluster<'e>) -> Vec<&'e Status> {
+    let current: Vec<_> = cluster
+        .responding()
+        .filter(|it| it.serves_reads())
+        .filter_map(Member::status)
+        .collect();
+    if current.is_empty() {
+        cluster.responding().filter_map(Member::status).collect()
+    } else {
+        current
+    }
+}
+
+/// A sentence for an alarm that only a metric shows. etcd counts each activation there, but only one deactivation.
+fn doubt(cluster: &Cluster<'_>) -> &'static str {
+    if statuses(cluster).is_empty() && !cluster.responding().all(Member::is_quorate) {
+        " No member returned its status, and etcd's metric can outlast the alarm: check with `etcdctl alarm list`."
+    } else {
+        ""
+    }
+}
+
 /// The IDs of the members that raised an alarm.
 fn alarmed(cluster: &Cluster<'_>, kind: &str) -> BTreeSet<String> {
-    let errors = cluster.responding().filter_map(Member::status).flat_map(|status| &status.errors);
     let raised_by = |error: &String| {
         let id = error
             .strip_prefix("memberID:")
             .and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
         format!("{:x}", id.unwrap_or(0))
     };
-    let mut ids: BTreeSet<String> = errors.filter(|error| error.contains(kind)).map(raised_by).collect();
-    for (labels, value) in cluster
-        .responding()
-        .filter_map(|member| member.scrapes().last())
-        .flat_map(|scrape| scrape.each("etcd_debugging_server_alarms"))
-    {
-        ids.extend(
-            label(labels, "server_id")
-                .filter(|_| value > 0.0 && label(labels, "alarm_type") == Some(kind))
-                .map(str::to_owned),
-        );
+    let statuses = statuses(cluster);
+    if !statuses.is_empty() {
+        let errors = statuses.iter().flat_map(|status| &status.errors);
+        return errors.filter(|error| error.contains(kind)).map(raised_by).collect();
     }
-    ids
+    let scrapes = cluster.responding().filter_map(|member| member.scrapes().last());
+    scrapes
+        .flat_map(|scrape| scrape.each("etcd_debugging_server_alarms"))
+        .filter(|(labels, value)| *value > 0.0 && label(labels, "alarm_type") == Some(kind))
+        .filter_map(|(labels, _)| label(labels, "server_id").map(str::to_owned))
+        .collect()
 }
 
-pub(super) fn corrupt(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn corrupt(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let advice = "Compare the members with `etcdctl endpoint hashkv --cluster`, and follow the CORRUPT runbook.";
     let describe = |id: &String| {
         finding(
             "corrupt",
             Severity::Critical,
             cluster.member(id),
-            "A CORRUPT alarm is active, so the cluster rejects requests.",
+            &format!("A CORRUPT alarm is active, so the cluster rejects requests.{}", doubt(cluster)),
             advice,
         )
     };
@@ -120,9 +140,8 @@ fn growth(member: &Member<'_>) -> Option<(f64, f64)> {
 /// A compaction would discard the history that shows who is right, and `alarm disarm` also clears a CORRUPT alarm.
 const CORRUPTION_FIRST: &str = "Resolve the corruption first: until then, neither compact nor disarm an alarm.";
 
-fn has_corruption(cluster: &Cluster<'_>) -> bool {
-    let rules = [corrupt, super::damage::members_differ, super::damage::quarantined];
-    rules.iter().any(|rule| !rule(cluster).is_empty())
+fn has_corruption(earlier: &Findings) -> bool {
+    earlier.has(&["corrupt", "members-differ", "member-quarantined"])
 }
 
 fn lacks_room_for_a_copy(member: &Member<'_>) -> bool {
@@ -131,17 +150,17 @@ fn lacks_room_for_a_copy(member: &Member<'_>) -> bool {
 }
 
 /// Whether writes may resume as they are.
-fn has_room(cluster: &Cluster<'_>) -> bool {
+fn has_room(cluster: &Cluster<'_>, earlier: &Findings) -> bool {
     let is_below_quota = |member: &Member<'_>| match member.sizes() {
         [Some(file), _, Some(quota)] => file < QUOTA_SHARES.1 * quota,
         _ => false,
     };
-    let disks = super::resources::disk_space(cluster);
-    cluster.members.iter().all(is_below_quota) && disks.iter().all(|disk| disk.severity != Severity::Critical)
+    let is_full_disk = |finding: &Finding| finding.id == "disk-nearly-full" && finding.severity == Severity::Critical;
+    cluster.members.iter().all(is_below_quota) && !earlier.list.iter().any(is_full_disk)
 }
 
-fn how_to_shrink(cluster: &Cluster<'_>, member: &Member<'_>, is_alarmed: bool) -> String {
-    if has_corruption(cluster) {
+fn how_to_shrink(cluster: &Cluster<'_>, earlier: &Findings, member: &Member<'_>, is_alarmed: bool) -> String {
+    if has_corruption(earlier) {
         return CORRUPTION_FIRST.to_owned();
     }
     if let Some(full) = cluster.responding().find(|member| lacks_room_for_a_copy(member)) {
@@ -221,8 +240,16 @@ fn history_bytes(member: &Member<'_>) -> Option<f64> {
     Some(space.rows.iter().chain(&space.other).map(|row| row.history_bytes as f64).sum())
 }
 
+/// No slow disk, CPU or link raises an alarm, so the alarm and its cause come before those.
+pub(super) fn alarm(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    if alarmed(cluster, "NOSPACE").is_empty() || !cluster.has_leader() {
+        return Vec::new();
+    }
+    [no_compaction(cluster, earlier), quota(cluster, earlier)].concat()
+}
+
 /// One finding, for the member that is or will be full first.
-pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn quota(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let is_alarmed = !alarmed(cluster, "NOSPACE").is_empty();
     let share = |member: &Member<'_>| Some(member.sizes()[0]? / member.sizes()[2]?);
     let fullest = cluster
@@ -258,12 +285,13 @@ pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
         culprits(member).unwrap_or_default(),
         super::load::heaviest_writer(cluster).unwrap_or_default()
     );
-    let (evidence, advice) = if is_alarmed && has_room(cluster) && !has_corruption(cluster) {
+    let (evidence, advice) = if is_alarmed && has_room(cluster, earlier) && !has_corruption(earlier) {
         let evidence = format!("{sizes}The NOSPACE alarm is left from earlier, and still rejects writes.");
         (evidence, "Run `etcdctl alarm disarm`.".to_owned())
     } else {
-        (evidence, how_to_shrink(cluster, member, is_alarmed))
+        (evidence, how_to_shrink(cluster, earlier, member, is_alarmed))
     };
+    let evidence = evidence + if is_alarmed { doubt(cluster) } else { "" };
     let severity = if is_alarmed || share >= QUOTA_SHARES.2 {
         Severity::Critical
     } else {
@@ -278,7 +306,7 @@ pub(super) fn quota(cluster: &Cluster<'_>) -> Vec<Finding> {
     )]
 }
 
-pub(super) fn no_compaction(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn no_compaction(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let is_automatic = |member: &Member<'_>| {
         member
             .flag("auto-compaction-retention")
@@ -322,7 +350,7 @@ pub(super) fn no_compaction(cluster: &Cluster<'_>) -> Vec<Finding> {
         } else {
             "Set --auto-compaction-retention on all members"
         };
-        let advice = match has_corruption(cluster) {
+        let advice = match has_corruption(earlier) {
             true => CORRUPTION_FIRST.to_owned(),
             false => format!("{fix}. To discard the history now, run `etcdctl compaction {current}`."),
         };
@@ -336,7 +364,7 @@ pub(super) fn no_compaction(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// Quorate serves requests during a defragmentation, but etcd does not.
-pub(super) fn defragmenting(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn defragmenting(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let evidence = "It is defragmenting its database, and serves no request until that ends.";
     let advice = "Wait, and defragment no other member meanwhile.";
     let is_blocked = |member: &&Member<'_>| {
@@ -347,9 +375,9 @@ pub(super) fn defragmenting(cluster: &Cluster<'_>) -> Vec<Finding> {
 }
 
 /// A target is healthy if any member can vouch for it.
-pub(super) fn backup(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let mut targets = BTreeMap::<&str, Vec<(&Member<'_>, Option<String>)>>::new();
-    for member in cluster.responding() {
+    for member in cluster.all() {
         let status = member.report().and_then(|report| report.backup.as_ref());
         let Some((labels, behind)) = member
             .scrapes()
@@ -383,12 +411,10 @@ pub(super) fn backup(cluster: &Cluster<'_>) -> Vec<Finding> {
     targets.iter().filter_map(describe).collect()
 }
 
-pub(super) fn ephemeral_backup(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn ephemeral_backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let evidence = "Its backup is in the container's own file system, and is deleted with the container.";
     let advice = "Mount a volume at the directory of --backup-to, or use an object store.";
-    let members = cluster
-        .responding()
-        .filter(|member| member.last("quorate_backup_ephemeral") == Some(1.0));
+    let members = cluster.all().filter(|member| member.last("quorate_backup_ephemeral") == Some(1.0));
     members
         .map(|member| warning("backup-ephemeral", member, evidence, advice))
         .collect()

@@ -1,29 +1,37 @@
 //! What clients experience, whatever the cause.
 
-use super::{LARGE_PING, finding, names, warning};
+use super::membership::NO_QUORUM;
+use super::{Findings, LARGE_PING, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
-use crate::metrics::{COMMITTED, REVISION};
+use crate::metrics::{COMMITTED, REVISION, label};
 use crate::render::time;
 use crate::{Finding, Severity};
 
-pub(super) const FIX_CAUSES: &str = "Fix the findings above. If there are none,";
 const MIN_SLOW: f64 = 3.0;
 const SLOW_SECONDS: f64 = 0.8;
 const SLOW_SHARE: f64 = 0.1;
 
-pub(super) fn is_unexplained(finding: &Finding) -> bool {
-    finding.advice.starts_with(FIX_CAUSES)
-}
+/// Calls that wait for another client or read the whole database, and the doctor's own.
+const LONG_CALLS: [&str; 8] = [
+    "Lock",
+    "Campaign",
+    "Compact",
+    "Defragment",
+    "Hash",
+    "HashKV",
+    "MoveLeader",
+    "Status",
+];
 
-/// For the first finding, above which there is none.
-pub(super) fn omit_reference_to_causes(finding: &mut Finding) {
-    if let Some(rest) = finding.advice.strip_prefix(FIX_CAUSES) {
-        finding.advice = format!("No rule knows the cause, so{rest}");
-    }
+/// Whether an earlier finding already says that requests fail at this member.
+pub(super) fn is_known_to_fail(earlier: &Findings, member: &Member<'_>) -> bool {
+    earlier.has(&NO_QUORUM)
+        || earlier.has(&["writes-stalled"])
+        || earlier.is_about(&["writes-fail", "reads-fail"], member)
 }
 
 /// Heartbeats and reads are small, so they can succeed while no write does.
-pub(super) fn writes(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn writes(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let stands_still = |member: &Member<'_>, name| member.change(name) == Some(0.0);
     let is_stuck = |member: &&Member<'_>| {
         let waits =
@@ -36,9 +44,10 @@ pub(super) fn writes(cluster: &Cluster<'_>) -> Vec<Finding> {
     let is_leader_stuck = cluster
         .leader()
         .is_none_or(|leader| stuck.iter().any(|member| member.id == leader.id));
-    let advice =
-        format!("{FIX_CAUSES} check that large packets pass between the members in both directions: {LARGE_PING}.");
-    if stuck.is_empty() || !super::membership::quorum(cluster).is_empty() {
+    let advice = earlier.advice_for_symptom(&format!(
+        "check that large packets pass between the members in both directions: {LARGE_PING}."
+    ));
+    if stuck.is_empty() || earlier.has(&NO_QUORUM) {
         Vec::new()
     } else if !has_progress && (is_leader_stuck || stuck.len() >= cluster.quorum()) {
         let evidence = format!("Writes waited or failed at {}, and none was applied anywhere.", names(stuck));
@@ -52,7 +61,7 @@ pub(super) fn writes(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
 }
 
-pub(super) fn reads(cluster: &Cluster<'_>) -> Vec<Finding> {
+pub(super) fn reads(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let severity = if cluster.serves_reads() {
         Severity::Warning
     } else {
@@ -60,7 +69,7 @@ pub(super) fn reads(cluster: &Cluster<'_>) -> Vec<Finding> {
     };
     let describe = |member: &Member<'_>| {
         let error = member.read_error().filter(|_| member.state == State::Responding)?;
-        let advice = format!("{FIX_CAUSES} read its log, and check its links to the other members.");
+        let advice = earlier.advice_for_symptom("read its log, and check its links to the other members.");
         Some(finding(
             "reads-fail",
             severity,
@@ -69,11 +78,37 @@ pub(super) fn reads(cluster: &Cluster<'_>) -> Vec<Finding> {
             &advice,
         ))
     };
-    let has_quorum = super::membership::quorum(cluster).is_empty();
-    cluster.responding().filter(|_| has_quorum).filter_map(describe).collect()
+    if earlier.has(&NO_QUORUM) {
+        return Vec::new();
+    }
+    cluster.responding().filter_map(describe).collect()
 }
 
-pub(super) fn slowness(cluster: &Cluster<'_>) -> Vec<Finding> {
+/// The request histogram covers only reads and the time in Raft. Every method's calls are counted, though, and by
+/// Little's law their mean latency is the number in flight divided by their throughput.
+fn waiting_calls(member: &Member<'_>) -> Option<String> {
+    let (first, last) = member.window()?;
+    let seconds = last.at_ms.saturating_sub(first.at_ms) as f64 / 1e3;
+    let describe = |(labels, _): (&str, f64)| {
+        let (service, method) = (label(labels, "grpc_service")?, label(labels, "grpc_method")?);
+        if label(labels, "grpc_type")? != "unary" || service.starts_with("quorate") || LONG_CALLS.contains(&method) {
+            return None;
+        }
+        let series = |name| format!("grpc_server_{name}_total grpc_service={service} grpc_method={method}");
+        let [before, after] =
+            [first, last].map(|scrape| ["started", "handled"].map(|name| scrape.sum(&series(name)).unwrap_or(0.0)));
+        let (waiting, handled) = ((before[0] - before[1]).min(after[0] - after[1]), after[1] - before[1]);
+        let latency = seconds * waiting / handled.max(1.0);
+        let text = format!(
+            "{waiting} {method} calls are waiting, and {handled} ended in the last {}.",
+            time(seconds)
+        );
+        (waiting >= MIN_SLOW && latency > SLOW_SECONDS).then_some(text)
+    };
+    last.each("grpc_server_started_total").find_map(describe)
+}
+
+pub(super) fn slowness(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let of_clients = |member: &Member<'_>| {
         let (first, last) = member.window()?;
         let times = last.histogram("etcd_server_request_duration_seconds", Some(first));
@@ -90,14 +125,15 @@ pub(super) fn slowness(cluster: &Cluster<'_>) -> Vec<Finding> {
         let fastest = reads.filter(|read| read.error.is_empty()).map(|read| read.took_us).min()? as f64 / 1e6;
         (fastest > SLOW_SECONDS).then(|| format!("The fastest linearizable read took {}.", time(fastest)))
     };
-    let advice = format!("{FIX_CAUSES} look for heavy clients with `etcdctl top`, and at the host's load.");
+    let advice = earlier.advice_for_symptom("look for heavy clients with `etcdctl top`, and at the host's load.");
     let describe = |member: &Member<'_>| {
         Some(warning(
             "requests-slow",
             member,
-            &of_clients(member).or_else(|| own(member))?,
+            &of_clients(member).or_else(|| waiting_calls(member)).or_else(|| own(member))?,
             &advice,
         ))
     };
-    cluster.responding().filter_map(describe).collect()
+    let members = cluster.responding().filter(|member| !is_known_to_fail(earlier, member));
+    members.filter_map(describe).collect()
 }

@@ -95,7 +95,11 @@ fn silence_does_not_prove_a_lost_quorum() {
     set(&mut evidence, 3, "etcd_network_peer_received_bytes_total{From=\"1\"}", [0.0; 2]);
     assert_eq!(found(&evidence), ["quorum-unreachable ", "member-unknown "]);
     let text = diagnose(&evidence).to_string();
-    assert!(text.contains("may still have a quorum") && !text.contains("etcdutl"), "{text}");
+    assert!(
+        text.contains("may still have a quorum") && text.contains("Recover nothing while"),
+        "{text}"
+    );
+    assert!(text.contains("etcdutl recover"), "{text}");
 }
 
 #[test]

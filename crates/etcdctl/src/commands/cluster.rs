@@ -3,7 +3,7 @@
 use compat::cobra::{Arguments, Command, Flag, Kind};
 
 use super::{MAINTENANCE, flag, revision, switch, text};
-use crate::{Run, backup, cluster, endpoint, import, maintenance, quota, replace, snapshot};
+use crate::{Run, backup, cluster, diagnose, endpoint, import, maintenance, quota, replace, snapshot};
 
 pub const ALARM: Command<Run> = Command {
     group: MAINTENANCE,
@@ -93,6 +93,30 @@ With --write-out=simple the columns are: ID, status, name, peer URLs, client URL
             )],
             run: Some(cluster::MEMBER_LIST),
             ..Command::new("list", "Lists the members")
+        },
+        Command {
+            long: "Checks that the cluster keeps a working quorum without these members.
+
+It examines the cluster as etcdctl doctor does, and also works on etcd. It changes and reserves nothing, so stop
+members from one place only.
+
+Exit status: 0 if they may stop, 1 if not or if that is unknown, 128 for an unknown name.",
+            is_unabbreviated: true,
+            flags: &[
+                switch("self", "include the member at the only endpoint"),
+                switch("wait", "examine the cluster again until the members may stop"),
+                flag(
+                    "wait-timeout",
+                    Kind::Duration,
+                    "10m0s",
+                    "give up waiting after this long; 0 waits forever",
+                ),
+            ],
+            run: Some(diagnose::OK_TO_STOP),
+            ..Command::new(
+                "ok-to-stop <memberName|memberID>...",
+                "Checks that the cluster keeps a working quorum without these members",
+            )
         },
         Command {
             run: Some(cluster::MEMBER_PROMOTE),

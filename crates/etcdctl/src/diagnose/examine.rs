@@ -169,9 +169,11 @@ impl Examination<'_> {
     async fn run(self, window: Duration) -> Probe {
         let mut probe = Probe::default();
         let start =
-            async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_expiry()) };
-        let ((status, scrape, space, expiry), ()) = tokio::join!(start, self.ping(&mut probe, self.started + window));
-        (probe.status, probe.certificate_expiry_seconds) = (status, expiry);
+            async { tokio::join!(self.status(), self.scrape(), self.space(), self.connection.certificate_validity()) };
+        let ((status, scrape, space, validity), ()) = tokio::join!(start, self.ping(&mut probe, self.started + window));
+        probe.status = status;
+        (probe.certificate_start_seconds, probe.certificate_expiry_seconds) =
+            validity.map(|it| (it.start, it.end)).unzip();
         probe.scrapes.extend(scrape);
         probe.space.extend(space);
         if probe.member_id().is_some() {

@@ -165,8 +165,8 @@ impl Connection {
         }
     }
 
-    pub async fn certificate_expiry(&self) -> Option<i64> {
-        tokio::time::timeout(self.timeout, self.dialler.server_expiry(&self.endpoint))
+    pub async fn certificate_validity(&self) -> Option<std::ops::Range<i64>> {
+        tokio::time::timeout(self.timeout, self.dialler.server_validity(&self.endpoint))
             .await
             .ok()?
     }
@@ -381,6 +381,19 @@ impl Members {
         let (_, list) = lists.swap_remove(best);
         self.known.replace(list.members.clone());
         list
+    }
+
+    /// The member list of the first of these endpoints to return one for this cluster. Empty if none does.
+    pub async fn list_from(&self, endpoints: &[&str], cluster_id: &str) -> Vec<MemberInfo> {
+        for connection in self.connections().into_iter().filter(|it| endpoints.contains(&&*it.name)) {
+            if let Ok(list) = self.list_at(connection).await
+                && list.cluster_id == cluster_id
+            {
+                self.known.replace(list.members.clone());
+                return list.members;
+            }
+        }
+        Vec::new()
     }
 
     /// The ID of the member at an endpoint, and a client for it. Fails if it belongs to another cluster.

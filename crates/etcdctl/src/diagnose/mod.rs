@@ -1,7 +1,9 @@
-//! `doctor`, `top` and `console`. They only read, and query each member separately, so they work without a quorum.
+//! `doctor`, `top`, `console` and `member ok-to-stop`. They only read, and query each member separately, so they work
+//! without a quorum.
 
 mod examine;
 mod members;
+mod ok_to_stop;
 mod peer_ports;
 mod responders;
 mod screen;
@@ -23,6 +25,7 @@ use crate::signals::{TERMINATION_SIGNALS, any_of};
 use crate::{Context, Run};
 
 pub use members::Members;
+pub use ok_to_stop::OK_TO_STOP;
 pub use top::TOP;
 
 /// Exit statuses up to 2 are verdicts. This one means that there is none, as in a Nagios plugin.

@@ -257,6 +257,23 @@ impl Screen {
             columns.pop();
             columns.extend(all.next_back());
         }
+        let is_hidden = |(n, _): &(usize, &Column)| columns.iter().all(|(shown, _)| shown != n);
+        let hidden: Vec<&str> = self
+            .query
+            .columns()
+            .iter()
+            .enumerate()
+            .filter(is_hidden)
+            .map(|(_, it)| it.heading)
+            .collect();
+        let [area, note] =
+            Layout::vertical([Constraint::Fill(1), Constraint::Length(u16::from(!hidden.is_empty()))]).areas(area);
+        let text = format!(
+            " {} hidden; press ← or →, or widen the terminal: {}",
+            hidden.len(),
+            hidden.join(" ")
+        );
+        frame.render_widget(Line::from(text).yellow(), note);
         let name_width = area.width.saturating_sub(NUMBER_WIDTH * columns.len() as u16);
         let is_sorted = |n: usize| self.sort.map_or(n < 2, |sorted| sorted == n);
         let heading = |(n, column): &(usize, &Column)| {
@@ -348,6 +365,11 @@ mod tests {
             terminal.backend().to_string()
         };
         assert!(!drawn(&mut screen, 80, 10).contains("5.0 MB"));
+        assert!(
+            drawn(&mut screen, 150, 10)
+                .contains("3 hidden; press ← or →, or widen the terminal: HISTORY GROWTH/s QUOTA")
+        );
+        assert!(!drawn(&mut screen, 170, 10).contains("hidden"));
         (0..12).for_each(|_| assert_eq!(screen.press(KeyCode::Right.into()), Next::Draw));
         let text = drawn(&mut screen, 80, 10);
         assert!(text.find("5.0 MB").unwrap() < text.find("/busy/").unwrap(), "{text}");

@@ -50,6 +50,9 @@ async fn top(mut context: Context) -> Result<(), Exit> {
         _ => [headings].iter().chain(&rows).map(|row| line(row)).collect(),
     };
     print::out(text.as_bytes());
+    if printer.format != Format::Json && !context.flags.flag("wide") && stdout().is_terminal() {
+        print::to_stderr(&format!("Hidden without --wide: {}\n", WIDE_COLUMNS.join(" ")));
+    }
     Ok(())
 }
 

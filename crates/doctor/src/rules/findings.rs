@@ -1,0 +1,95 @@
+//! The findings so far. A rule reads them, and nothing changes or moves one once it is added.
+
+use std::collections::BTreeSet;
+
+use crate::Finding;
+use crate::cluster::Member;
+
+/// Each of these takes its member out of service, so scripts and operators need it by name.
+const NEVER_MERGED: [&str; 7] = [
+    "member-down",
+    "member-in-other-cluster",
+    "member-partitioned",
+    "member-quarantined",
+    "members-differ",
+    "corrupt",
+    "hung-disk",
+];
+const UNITS: [&str; 9] = ["ms", "s", "min", "h", "days", "B", "kB", "MB", "GB"];
+const NO_CAUSE: &str = "No rule knows the cause, so";
+
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub list: Vec<Finding>,
+    /// Each finding's ID with each member that it is about. A merged finding names them only in its text.
+    subjects: BTreeSet<(&'static str, String)>,
+}
+
+impl Findings {
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub fn has(&self, ids: &[&str]) -> bool {
+        self.list.iter().any(|finding| ids.contains(&finding.id))
+    }
+
+    pub fn is_about(&self, ids: &[&str], member: &Member<'_>) -> bool {
+        self.subjects.iter().any(|(id, name)| ids.contains(id) && *name == member.name)
+    }
+
+    /// The advice for a symptom, which is `check` unless an earlier finding may explain it.
+    pub fn advice_for_symptom(&self, check: &str) -> String {
+        if self.is_empty() {
+            format!("{NO_CAUSE} {check}")
+        } else {
+            format!("Fix the findings above. If that does not help, {check}")
+        }
+    }
+
+    /// Adds a rule's findings, except those that an earlier rule has made. Those that differ only in their member and
+    /// their figures become one.
+    pub fn add(&mut self, mut found: Vec<Finding>) {
+        found.retain(|finding| !self.subjects.contains(&(finding.id, finding.member.clone())));
+        let mut groups: Vec<Vec<Finding>> = Vec::new();
+        for finding in found {
+            self.subjects.insert((finding.id, finding.member.clone()));
+            match groups.iter_mut().find(|group| are_alike(&group[0], &finding)) {
+                Some(group) => group.push(finding),
+                None => groups.push(vec![finding]),
+            }
+        }
+        self.list.extend(groups.into_iter().map(merge));
+    }
+}
+
+pub(super) fn is_unexplained(finding: &Finding) -> bool {
+    finding.advice.starts_with(NO_CAUSE)
+}
+
+fn are_alike(a: &Finding, b: &Finding) -> bool {
+    let are_about_members = !a.member.is_empty() && !b.member.is_empty() && a.member != b.member;
+    are_about_members
+        && !NEVER_MERGED.contains(&a.id)
+        && (a.id, a.severity, &a.advice) == (b.id, b.severity, &b.advice)
+        && words(&a.evidence).eq(words(&b.evidence))
+}
+
+/// The words of a text, without its figures.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let all = text.split(' ').map(|word| word.trim_end_matches([',', '.', ')']));
+    all.filter(|word| !word.contains(|c: char| c.is_ascii_digit()) && !UNITS.contains(word))
+}
+
+fn merge(mut group: Vec<Finding>) -> Finding {
+    let first = group.remove(0);
+    if group.is_empty() {
+        return first;
+    }
+    let others: Vec<&str> = group.iter().map(|finding| &*finding.member).collect();
+    Finding {
+        member: String::new(),
+        evidence: format!("On {}: {} Likewise on {}.", first.member, first.evidence, others.join(", ")),
+        ..first
+    }
+}

@@ -1,0 +1,87 @@
+//! The state of a shadow trial. The other rules do not see a shadow, because its faults do not reach the cluster.
+
+use super::{Findings, finding};
+use crate::cluster::{Cluster, Member, State};
+use crate::metrics::{APPLIED, COMMITTED, COMPACT_REVISION, REVISION};
+use crate::render::{count, time};
+use crate::{Finding, Severity};
+
+const UNAFFECTED: &str = "The cluster is not affected, but the shadow's backup falls behind.";
+
+fn comparisons(shadow: &Member<'_>, result: &str) -> u64 {
+    shadow
+        .last(&format!("quorate_shadow_comparisons_total result={result}"))
+        .unwrap_or(0.0) as u64
+}
+
+/// A shadow that has skipped a revision may fail to compact, and then has no hash to compare.
+fn has_older_revision(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Option<bool> {
+    let ((leader, _), (_, own)) = (cluster.leader()?.window()?, shadow.window()?);
+    let is_current = own.sum(APPLIED)? >= leader.sum(COMMITTED)?;
+    let stands_still = shadow.change(APPLIED)? == 0.0 && cluster.leader()?.change(COMMITTED)? == 0.0;
+    let is_older = |name| Some(own.sum(name)? < leader.sum(name)? && leader.sum(name)? > 0.0);
+    Some(is_current && (is_older(COMPACT_REVISION)? || stands_still && is_older(REVISION)?))
+}
+
+fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
+    let report = |id, severity, evidence: &str, advice: &str| finding(id, severity, Some(shadow), evidence, advice);
+    let remove = format!("`etcdctl member remove {}`", shadow.id);
+    let failed = |evidence: &str| {
+        let advice = format!("Read its log, and start it again if the cause is gone. To end the trial, run {remove}.");
+        report("shadow-failed", Severity::Warning, &format!("{evidence} {UNAFFECTED}"), &advice)
+    };
+    if matches!(shadow.state, State::Down | State::Stray | State::Partitioned) {
+        return failed("The leader does not hear from this shadow.");
+    }
+    if shadow.scrapes().is_empty() {
+        let evidence = "The result of the trial is unknown: a shadow publishes no client URL.";
+        return report(
+            "shadow-trial",
+            Severity::Healthy,
+            evidence,
+            "Add its client or metrics URL to --endpoints.",
+        );
+    }
+    let [agreed, differed, disputed] = ["agreed", "differed", "disputed"].map(|result| comparisons(shadow, result));
+    let tally = format!(
+        "{agreed} of {} with the voters' hashes agreed since it started{}.",
+        count(agreed + differed + disputed, "comparison"),
+        cluster
+            .uptime(shadow)
+            .map(|uptime| format!(" {} ago", time(uptime.max(1.0))))
+            .unwrap_or_default()
+    );
+    let is_quarantined = |selector: &str| shadow.last(selector) > Some(0.0);
+    let lag = shadow.last("quorate_replication_lag_seconds");
+    if is_quarantined("quorate_quarantined evidence=hash") || has_older_revision(cluster, shadow) == Some(true) {
+        let evidence = format!("The shadow's data differs from the voters'. The cluster is not affected. {tally}");
+        let advice = format!(
+            "Do not migrate, and do not rely on its backup. Keep its data directory and its log for a bug report, then run \
+             {remove}."
+        );
+        report("shadow-differs", Severity::Warning, &evidence, &advice)
+    } else if disputed > 0 {
+        let evidence = format!("In {}, the voters differed from each other. {tally}", count(disputed, "comparison"));
+        let advice = "Search the shadow's log for \"voter-hashes\", and follow the CORRUPT runbook. Afterwards, restart the \
+                      shadow to reset its counts.";
+        report("shadow-differs", Severity::Warning, &evidence, advice)
+    } else if is_quarantined("quorate_quarantined") {
+        failed(&format!("The shadow's own files are corrupt. {tally}"))
+    } else if lag.is_none_or(|lag| lag > super::fitness::MAX_STANDBY_LAG_SECONDS) && cluster.serves_reads() {
+        failed(&format!("The shadow has not caught up with the leader. {tally}"))
+    } else if agreed == 0 {
+        let advice = "Wait for two compactions. If the cluster never compacts, there is nothing to compare.";
+        report("shadow-trial", Severity::Healthy, "The shadow has compared no hash yet.", advice)
+    } else {
+        report(
+            "shadow-trial",
+            Severity::Healthy,
+            &tally,
+            &format!("To end the trial, run {remove}."),
+        )
+    }
+}
+
+pub(super) fn trial(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    cluster.shadows.iter().map(|shadow| describe(cluster, shadow)).collect()
+}

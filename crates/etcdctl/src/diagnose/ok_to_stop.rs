@@ -1,0 +1,95 @@
+//! `member ok-to-stop`: examines the cluster as the doctor does, until `doctor::stopping` agrees.
+
+use std::time::{Duration, Instant};
+
+use doctor::Evidence;
+use doctor::stopping::{self, Refusal};
+
+use super::examine;
+use super::members::Members;
+use crate::exit::{ERROR, Exit};
+use crate::print::{self, Format};
+use crate::settings::Settings;
+use crate::{Context, Run};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub const OK_TO_STOP: Run = |context| Box::pin(ok_to_stop(context));
+
+async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
+    let mut names: Vec<String> = (0..context.arguments.len()).map(|at| context.text(at)).collect::<Result<_, _>>()?;
+    let (includes_self, waits) = (context.flags.flag("self"), context.flags.flag("wait"));
+    let timeout = context.flags.duration("wait-timeout").to_std();
+    if names.is_empty() && !includes_self {
+        return Err(Exit::arguments("give the name or ID of each member to stop"));
+    }
+    if context.flags.given("wait-timeout") && !waits {
+        return Err(Exit::arguments("--wait-timeout needs --wait"));
+    }
+    let settings = Settings::read(&mut context, &[])?;
+    if settings.printer.format != Format::Simple {
+        return Err(settings.printer.unsupported());
+    }
+    if includes_self && settings.endpoints.len() != 1 {
+        return Err(Exit::arguments("--self needs exactly one endpoint"));
+    }
+    let members = Members::new(&context, settings)?;
+    let (started, mut reported) = (Instant::now(), String::new());
+    let mut evidence = examine_with_current_list(&members).await?;
+    if includes_self {
+        names.push(own_name(&evidence)?);
+    }
+    let subject = compat::strconv::printable(&names.join(", "));
+    loop {
+        let reason = match stopping::check(&evidence, &names) {
+            Ok(remaining) => {
+                print::out(format!("OK to stop {subject}: {remaining}.\n").as_bytes());
+                return Ok(());
+            }
+            Err(Refusal::Argument(reason)) => return Err(Exit::arguments(reason)),
+            Err(Refusal::Never(reason)) => return Err(Exit::new(ERROR, format!("do not stop {subject}: {reason}"))),
+            Err(Refusal::NotNow(reason)) => reason,
+        };
+        if !waits || !timeout.is_zero() && started.elapsed() >= timeout {
+            return Err(Exit::new(
+                ERROR,
+                format!("do not stop {subject}: {reason}. For details, run etcdctl doctor"),
+            ));
+        }
+        if reason != reported {
+            print::to_stderr(&format!("Waiting: {reason}.\n"));
+            reported = reason;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        evidence = examine_with_current_list(&members).await?;
+    }
+}
+
+/// The examination takes the member list from any endpoint, and one that is cut off may have missed a change.
+async fn examine_with_current_list(members: &Members) -> Result<Evidence, Exit> {
+    let mut evidence = examine::examine(members, examine::WINDOW).await;
+    members.check_login()?;
+    if !evidence.hash_error.is_empty() {
+        members.hashes.take();
+    }
+    let is_current = |probe: &&doctor::Probe| {
+        !probe.is_intermediary() && probe.reads.last().is_some_and(|read| read.error.is_empty())
+    };
+    let current: Vec<&str> = evidence.probes.iter().filter(is_current).map(|probe| &*probe.endpoint).collect();
+    if !current.is_empty() {
+        evidence.members = members.list_from(&current, &evidence.cluster_id).await;
+    }
+    Ok(evidence)
+}
+
+/// The name of the member at the only endpoint, or its ID if the name is ambiguous.
+fn own_name(evidence: &Evidence) -> Result<String, Exit> {
+    let probe = evidence.probes.first().filter(|probe| !probe.is_intermediary());
+    let id = probe.and_then(doctor::Probe::member_id);
+    let id = id.ok_or_else(|| Exit::new(ERROR, "--self: no running member responds at the endpoint"))?;
+    let own = evidence.members.iter().find(|member| member.id == id);
+    Ok(match own {
+        Some(own) if evidence.members.iter().filter(|other| other.name == own.name).count() == 1 => own.name.clone(),
+        _ => id.to_owned(),
+    })
+}
