@@ -1,6 +1,7 @@
 //! The command line of `etcdutl`: its commands and flags as data, and their implementations.
 
 mod backups;
+mod cluster;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, stderr};
@@ -17,7 +18,7 @@ use world::os::OsDisk;
 use crate::print::{self, Format};
 use crate::recover::{self, Recover, recover_with};
 use crate::restore::{Restore, restore};
-use crate::{Failure, defrag, files, hashkv, log, migrate, status};
+use crate::{Failure, defrag, disk_test, files, hashkv, log, migrate, status};
 
 use backups::{IDENTITY, TO_INDEX, TO_REVISION, TO_TIME};
 
@@ -148,6 +149,27 @@ pub static ETCDUTL: Command<Run> = Command {
             ..Command::new("snapshot <subcommand>", "Restores and inspects snapshot files")
         },
         backups::BACKUP,
+        cluster::CLUSTER,
+        Command {
+            long: "Measures the latency of fdatasync in a directory, with 10,000 writes like those of a WAL.
+
+It needs 23 MB of space, and leaves no file. Run it before the member's first start, because it competes for the disk.
+
+Exit status: 0 if the 99th percentile is under etcd's limit of 10 ms, otherwise 1.",
+            is_unabbreviated: true,
+            arguments: Arguments::Exactly(1),
+            flags: &[Flag::new(
+                "duration",
+                Kind::Duration,
+                "30s",
+                "Stop after this long, even with fewer writes; at least 1s",
+            )],
+            run: Some(run_disk_test),
+            ..Command::new(
+                "disk-test <directory>",
+                "Tests whether a directory's disk is fast enough for a member",
+            )
+        },
         Command {
             arguments: Arguments::Exactly(1),
             flags: &[Flag::new(
@@ -394,6 +416,21 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         ignores_backup: flags.flag("ignore-backup"),
     };
     recover_with(&disk(), &request, &options, log::line)
+}
+
+fn run_disk_test(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let (format, duration) = (Format::parse(flags.text("write-out"))?, flags.duration("duration").to_std());
+    if duration.as_secs() == 0 {
+        return Err(Failure::arguments("--duration must be at least 1s"));
+    }
+    let latencies = disk_test::measure(Path::new(&arguments[0]), duration)?;
+    let text = print::disk_test(&latencies, format);
+    if latencies.passed {
+        return Ok(text);
+    }
+    print_stdout(&text);
+    Err(Failure::new("this disk is too slow")
+        .advise("Use an SSD that no other program writes to, or more provisioned IOPS"))
 }
 
 fn run_version(_: &[OsString], _: &Values) -> Result<String, Failure> {

@@ -7,6 +7,8 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `commands` | the command line: etcd's commands, flags, messages and exit statuses |
+//! | `cluster` | writes the certificates and settings of a cluster's hosts and clients |
+//! | `disk_test` | measures whether a disk is fast enough for a WAL |
 //! | `restore` | creates a data directory for a new cluster from a snapshot or a backup |
 //! | `recover` | creates a one-member cluster from the survivors of a lost quorum |
 //! | `backup` | lists, verifies, searches and exports continuous backups |
@@ -16,9 +18,11 @@
 //! | `print`, `progress`, `log` | output formats, the progress line and log lines |
 
 pub mod backup;
+mod cluster;
 pub mod commands;
 pub mod defrag;
 mod deprecated;
+mod disk_test;
 mod failure;
 mod files;
 pub mod hashkv;

@@ -6,6 +6,7 @@ use compat::{fields, gojson, sizes};
 use mvcc::HashKv;
 
 use crate::Failure;
+use crate::disk_test::{LIMIT_MS, Latencies};
 use crate::status::Status;
 
 /// `--write-out`.
@@ -51,6 +52,36 @@ impl Row<'_> {
             }
         }
     }
+}
+
+/// The output of `disk-test`.
+pub(crate) fn disk_test(latencies: &Latencies, format: Format) -> String {
+    let times = [latencies.p50_ms, latencies.p90_ms, latencies.p99_ms, latencies.max_ms];
+    let [p50, p90, p99, max] = times.map(|ms| format!("{ms:.2} ms"));
+    let (verdict, relation) = if latencies.passed {
+        ("PASS", "under")
+    } else {
+        ("FAIL", "not under")
+    };
+    if format == Format::Simple {
+        let syncs = latencies.syncs;
+        return format!(
+            "{syncs} fdatasync calls: p50 {p50}, p90 {p90}, p99 {p99}, maximum {max}\n\
+             {verdict}: the p99 is {relation} etcd's limit of {LIMIT_MS} ms\n"
+        );
+    }
+    let row = Row {
+        headings: &["syncs", "p50", "p90", "p99", "max", "verdict"],
+        cells: vec![latencies.syncs.to_string(), p50, p90, p99, max, verdict.to_owned()],
+    };
+    let lines = |out: &mut String| {
+        fields::plain(out, "Syncs", latencies.syncs);
+        for (name, ms) in ["P50Ms", "P90Ms", "P99Ms", "MaxMs"].into_iter().zip(times) {
+            fields::plain(out, name, ms);
+        }
+        fields::plain(out, "Passed", latencies.passed);
+    };
+    row.print(format, || gojson::encode(latencies), lines)
 }
 
 /// The output of `snapshot status`.

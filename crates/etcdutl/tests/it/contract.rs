@@ -37,7 +37,13 @@ fn collect(command: &Command<Run>, parent: &str, usages: &mut BTreeSet<String>, 
 }
 
 /// Quorate's additions: commands, and flags of etcd's commands.
-const OWN_COMMANDS: &[&str] = &["etcdutl backup", "etcdutl recover", "etcdutl snapshot usage"];
+const OWN_COMMANDS: &[&str] = &[
+    "etcdutl backup",
+    "etcdutl cluster",
+    "etcdutl disk-test",
+    "etcdutl recover",
+    "etcdutl snapshot usage",
+];
 const OWN_FLAGS: &[&str] = &["identity", "start-revision", "to-index", "to-revision", "to-time"];
 
 #[test]

@@ -1,0 +1,192 @@
+//! Creates, reads and uses a CA.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData as _, SerialNumber,
+};
+use x509::{Authorities, Certificate, Purpose, pem};
+
+const DAY: Duration = Duration::from_secs(86_400);
+pub const CA_DAYS: u64 = 3650;
+/// A certificate is valid from this long ago, because a host's clock may be behind this machine's.
+const BACKDATING: Duration = Duration::from_secs(3600);
+
+/// The port that a CA is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Client,
+    Peer,
+}
+
+impl Role {
+    pub const BOTH: [Role; 2] = [Role::Client, Role::Peer];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Client => "client",
+            Role::Peer => "peer",
+        }
+    }
+
+    /// The file of its trusted CAs, for hosts and clients.
+    pub fn bundle(self) -> &'static str {
+        match self {
+            Role::Client => "ca.pem",
+            Role::Peer => "peer-ca.pem",
+        }
+    }
+
+    /// The flags that name an existing CA's certificate and key.
+    pub fn flags(self) -> [&'static str; 2] {
+        match self {
+            Role::Client => ["ca-cert", "ca-key"],
+            Role::Peer => ["peer-ca-cert", "peer-ca-key"],
+        }
+    }
+}
+
+/// The operator's own CA.
+pub struct ExistingCa {
+    pub role: Role,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+/// Whom a certificate is for.
+pub struct Subject {
+    pub common_name: String,
+    /// Empty for a client.
+    pub sans: Vec<String>,
+}
+
+pub struct Authority {
+    /// Its certificate, and any above it. All are trusted.
+    pub pem: String,
+    pub expiry: i64,
+    trusted: Authorities,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+pub fn unix_now() -> i64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_secs() as i64)
+}
+
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], String> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| "the kernel gave no random bytes")?;
+    Ok(bytes)
+}
+
+fn pem_blocks(file: &[u8]) -> Vec<pem::Block> {
+    pem::blocks(file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file))
+}
+
+pub fn read_key(file: &[u8]) -> Result<KeyPair, String> {
+    let block = pem_blocks(file).into_iter().find(|block| block.label.ends_with("PRIVATE KEY"));
+    match block.ok_or("the file has no private key in PEM")? {
+        block if block.is_encrypted() => Err("the key is encrypted; decrypt a copy with openssl pkey".to_owned()),
+        block => {
+            KeyPair::try_from(block.content).map_err(|_| "the key is not a valid RSA, ECDSA or Ed25519 key".to_owned())
+        }
+    }
+}
+
+/// The certificates of a PEM file with their encodings. Other blocks, such as a key, are skipped.
+pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, String> {
+    let blocks = pem_blocks(file).into_iter().filter(|block| block.label == "CERTIFICATE");
+    let read =
+        |block: pem::Block| Ok((Certificate::read(&block.content).map_err(|error| error.to_string())?, block.content));
+    let certificates: Vec<_> = blocks.map(read).collect::<Result<_, String>>()?;
+    if certificates.is_empty() {
+        return Err("the file has no certificate in PEM".to_owned());
+    }
+    Ok(certificates)
+}
+
+fn parameters(common_name: &str, sans: &[String], expiry: i64) -> Result<CertificateParams, String> {
+    let mut parameters = CertificateParams::new(sans).map_err(|error| error.to_string())?;
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    // rcgen would derive it from the key, which a renewal keeps. A CRL must be able to name one certificate.
+    parameters.serial_number = Some(SerialNumber::from_slice(&random_bytes::<16>()?));
+    parameters.not_before = (SystemTime::now() - BACKDATING).into();
+    parameters.not_after = (UNIX_EPOCH + Duration::from_secs(expiry.max(0) as u64)).into();
+    Ok(parameters)
+}
+
+pub fn days_from_now(days: u64) -> i64 {
+    unix_now() + (days * DAY.as_secs()) as i64
+}
+
+impl Authority {
+    pub fn generate(common_name: &str) -> Result<Authority, String> {
+        let key = KeyPair::generate().map_err(|error| error.to_string())?;
+        let mut parameters = parameters(common_name, &[], days_from_now(CA_DAYS))?;
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate = parameters.self_signed(&key).map_err(|error| error.to_string())?;
+        Authority::read(certificate.pem().as_bytes(), key)
+    }
+
+    pub fn read(file: &[u8], key: KeyPair) -> Result<Authority, String> {
+        let certificates = read_certificates(file)?;
+        let own = certificates
+            .iter()
+            .filter(|(certificate, _)| certificate.key_bits() == key.der_bytes());
+        let (own, der) = own
+            .max_by_key(|(own, _)| own.expiry())
+            .ok_or("no certificate in the file matches the key")?;
+        let encode = |(_, der): &(Certificate, Vec<u8>)| {
+            let lines = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
+            ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", &**der), lines)
+        };
+        let mut trusted = Authorities::default();
+        trusted.add_readable(encode(&(own.clone(), der.clone())).as_bytes());
+        Ok(Authority {
+            pem: certificates.iter().map(encode).collect(),
+            expiry: own.expiry(),
+            trusted,
+            issuer: Issuer::from_ca_cert_der(&der.as_slice().into(), key).map_err(|error| error.to_string())?,
+        })
+    }
+
+    pub fn key(&self) -> &KeyPair {
+        self.issuer.key()
+    }
+
+    /// Whether this CA has signed the certificate, even if that has expired since.
+    pub fn has_signed(&self, certificate: &Certificate) -> bool {
+        let leaf = std::slice::from_ref(certificate);
+        x509::verify(leaf, &self.trusted, Purpose::Client, None, certificate.expiry() - 1).is_ok()
+    }
+
+    /// A certificate in PEM, verified as a member would verify it. It expires no later than this CA.
+    pub fn issue(&self, subject: &Subject, key: &KeyPair, days: u64) -> Result<String, String> {
+        if self.expiry <= unix_now() {
+            return Err("the CA has expired".to_owned());
+        }
+        let mut parameters = parameters(&subject.common_name, &subject.sans, days_from_now(days).min(self.expiry))?;
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.use_authority_key_identifier_extension = true;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // A member presents its server certificates as a client too: to peers, and in etcd from the JSON gateway.
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let mut purposes = vec![Purpose::Client];
+        if !subject.sans.is_empty() {
+            parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            purposes.push(Purpose::Server);
+        }
+        let signed = parameters.signed_by(key, &self.issuer).map_err(|error| error.to_string())?;
+        let leaf = [Certificate::read(signed.der()).map_err(|error| error.to_string())?];
+        for purpose in purposes {
+            x509::verify(&leaf, &self.trusted, purpose, None, unix_now())
+                .map_err(|error| format!("a member would reject a certificate from this CA: {error}"))?;
+        }
+        Ok(signed.pem())
+    }
+}

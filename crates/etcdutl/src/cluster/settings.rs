@@ -1,0 +1,82 @@
+//! The files of a host or a client that are not certificates.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::description::{Description, Host, url};
+use crate::print::shell_word;
+
+pub const INSTALL_SCRIPT: &str = include_str!("install.sh");
+
+/// The package's unit, for the binary of the archive.
+pub fn unit() -> String {
+    include_str!("../../../../packaging/etcd.service").replace("/usr/bin/etcd", "/usr/local/bin/etcd")
+}
+
+/// Whether the host's address is one of loopback, as in a trial on a single machine.
+pub fn is_loopback(host: &Host) -> bool {
+    host.address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// `etcd.conf`, with only those variables that etcd knows or ignores.
+pub fn of_member(cluster: &Description, host: &Host) -> String {
+    let peer_url = |host: &Host| url(&host.address, cluster.peer_port);
+    let members: Vec<String> = cluster
+        .hosts
+        .iter()
+        .map(|host| format!("{}={}", host.name, peer_url(host)))
+        .collect();
+    // A listener needs an IP address.
+    let is_ip = host.address.parse::<IpAddr>().is_ok();
+    let bound = if is_ip { &host.address } else { "0.0.0.0" };
+    let mut for_clients = url(bound, cluster.client_port);
+    if is_ip && !is_loopback(host) {
+        for_clients = format!("{for_clients},{}", url("127.0.0.1", cluster.client_port));
+    }
+    let variables = [
+        ("NAME", &*host.name),
+        ("DATA_DIR", "/var/lib/etcd/default"),
+        ("LISTEN_CLIENT_URLS", &for_clients),
+        ("ADVERTISE_CLIENT_URLS", &url(&host.address, cluster.client_port)),
+        ("LISTEN_PEER_URLS", &url(bound, cluster.peer_port)),
+        ("INITIAL_ADVERTISE_PEER_URLS", &peer_url(host)),
+        ("INITIAL_CLUSTER", &members.join(",")),
+        ("INITIAL_CLUSTER_STATE", if host.joins { "existing" } else { "new" }),
+        ("INITIAL_CLUSTER_TOKEN", &cluster.token),
+        ("CERT_FILE", "/etc/etcd/server.pem"),
+        ("KEY_FILE", "/etc/etcd/server-key.pem"),
+        ("TRUSTED_CA_FILE", "/etc/etcd/ca.pem"),
+        ("CLIENT_CERT_AUTH", "true"),
+        ("PEER_CERT_FILE", "/etc/etcd/peer.pem"),
+        ("PEER_KEY_FILE", "/etc/etcd/peer-key.pem"),
+        ("PEER_TRUSTED_CA_FILE", "/etc/etcd/peer-ca.pem"),
+        ("PEER_CLIENT_CERT_AUTH", "true"),
+        ("QUOTA_BACKEND_BYTES", "8589934592"),
+        ("AUTO_COMPACTION_RETENTION", "8h"),
+        ("ZONE", &host.zone),
+        ("BACKUP_TO", &cluster.backup_to),
+    ];
+    let mut text =
+        "# Settings of the etcd service. Any flag of etcd(1) can be set here as an environment variable.\n".to_owned();
+    for (name, value) in variables.into_iter().filter(|(_, value)| !value.is_empty()) {
+        let is_plain = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c));
+        let quote = if is_plain { "" } else { "'" };
+        text += &format!("ETCD_{name}={quote}{value}{quote}\n");
+    }
+    text
+}
+
+/// `etcdctl.env`, for a shell to source. `directory` is the client's, and absolute.
+pub fn of_client(cluster: &Description, directory: &Path) -> String {
+    let file = |name: &str| directory.join(name).display().to_string();
+    let variables = [
+        ("ENDPOINTS", cluster.client_urls()),
+        ("CACERT", file("ca.pem")),
+        ("CERT", file("client.pem")),
+        ("KEY", file("client-key.pem")),
+    ];
+    variables
+        .iter()
+        .map(|(name, value)| format!("export ETCDCTL_{name}={}\n", shell_word(value)))
+        .collect()
+}

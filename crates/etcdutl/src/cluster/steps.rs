@@ -1,0 +1,131 @@
+//! The steps that each command leaves to the operator.
+
+use std::path::Path;
+
+use super::Directory;
+use super::description::{ADMIN, Host, url};
+use crate::print::shell_word;
+
+/// A path in the directory, as a word of a command.
+fn word(directory: &Directory, name: &str) -> String {
+    // `.` searches PATH for a name without a slash, and scp takes one with a colon for a host.
+    shell_word(Path::new(".").join(&directory.path).join(name).components().as_path().display())
+}
+
+fn copy(directory: &Directory, host: &Host) -> String {
+    let target = if host.address.contains(':') {
+        format!("[{}]:", host.address)
+    } else {
+        format!("{}:", host.address)
+    };
+    format!(
+        "     scp -r {} {}\n",
+        word(directory, &format!("hosts/{}", host.name)),
+        shell_word(target)
+    )
+}
+
+fn install(host: &Host) -> String {
+    format!(
+        "     ssh -t {} 'sudo sh {name}/install.sh && rm -r {name}'\n",
+        host.address,
+        name = host.name
+    )
+}
+
+fn copy_and_install<'h>(directory: &Directory, hosts: impl IntoIterator<Item = &'h Host>) -> String {
+    hosts.into_iter().map(|host| copy(directory, host) + &install(host)).collect()
+}
+
+fn load_admin(directory: &Directory) -> String {
+    format!("     . {}\n", word(directory, &format!("clients/{ADMIN}/etcdctl.env")))
+}
+
+fn open_ports(directory: &Directory) -> String {
+    let cluster = &directory.description;
+    format!(
+        "TCP port {} to the other hosts, and port {} to clients",
+        cluster.peer_port, cluster.client_port
+    )
+}
+
+pub fn after_init(directory: &Directory) -> String {
+    let hosts = &directory.description.hosts;
+    format!(
+        "Wrote {}. Keep it safe, and off the hosts: it has the CA keys.\n\n\
+         1. Install Quorate on each host, and copy its directory there:\n{}\
+         2. On each host, open {}.\n\
+         3. Start the members:\n{}\
+         4. Check the cluster:\n{}     etcdctl doctor\n",
+        shell_word(directory.path.display()),
+        hosts.iter().map(|host| copy(directory, host)).collect::<String>(),
+        open_ports(directory),
+        hosts.iter().map(install).collect::<String>(),
+        load_admin(directory)
+    )
+}
+
+pub fn after_add_host(directory: &Directory, host: &Host) -> String {
+    format!(
+        "1. Install Quorate on the host, and open {}.\n\
+         2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
+         etcdctl member add {} --learner --peer-urls={}\n\
+         3. Start it:\n{}\
+         4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n",
+        open_ports(directory),
+        load_admin(directory),
+        host.name,
+        shell_word(url(&host.address, directory.description.peer_port)),
+        copy_and_install(directory, [host])
+    )
+}
+
+pub fn after_client(directory: &Directory, name: &str) -> String {
+    let user = if name == ADMIN { "root" } else { name };
+    let usage = match name {
+        "kube-apiserver" => format!(
+            "Copy them to /etc/kubernetes/pki/etcd, and start kube-apiserver with:\n     --etcd-servers={}\n     \
+             --etcd-cafile=/etc/kubernetes/pki/etcd/ca.pem\n     --etcd-certfile=/etc/kubernetes/pki/etcd/client.pem\n     \
+             --etcd-keyfile=/etc/kubernetes/pki/etcd/client-key.pem\n",
+            directory.description.client_urls()
+        ),
+        "prometheus" => format!(
+            "Copy them to /etc/prometheus/etcd, readable by Prometheus, and add to its scrape_configs:\n     \
+             - job_name: etcd\n       scheme: https\n       static_configs: [{{targets: [\"{}\"]}}]\n       \
+             tls_config:\n         ca_file: /etc/prometheus/etcd/ca.pem\n         cert_file: /etc/prometheus/etcd/client.pem\n         \
+             key_file: /etc/prometheus/etcd/client-key.pem\n",
+            directory.description.client_urls().replace("https://", "").replace(',', "\", \"")
+        ),
+        _ => format!(
+            "For etcdctl, run:\n     . {}\n",
+            word(directory, &format!("clients/{name}/etcdctl.env"))
+        ),
+    };
+    format!(
+        "{} has ca.pem, client.pem and client-key.pem. With authentication on, the certificate logs in as the user {user}; \
+         otherwise it has full access.\n{usage}",
+        word(directory, &format!("clients/{name}"))
+    )
+}
+
+/// The steps that bring new files to the chosen hosts and clients.
+pub fn distribute(directory: &Directory, is_chosen: impl Fn(&str) -> bool, has_clients: bool) -> String {
+    let cluster = &directory.description;
+    let hosts = copy_and_install(directory, cluster.hosts.iter().filter(|host| is_chosen(&host.name)));
+    let clients = cluster.clients.iter().filter(|name| has_clients && is_chosen(name));
+    let clients: String = clients
+        .map(|name| format!("     {}\n", word(directory, &format!("clients/{name}"))))
+        .collect();
+    let mut text = String::new();
+    if !hosts.is_empty() {
+        text += &format!("Install the files on each host:\n{hosts}");
+    }
+    if !clients.is_empty() {
+        text += &format!("Give each client its files, and restart those that read them only at startup:\n{clients}");
+    }
+    text
+}
+
+pub fn command(directory: &Directory, words: &str) -> String {
+    format!("     etcdutl cluster {words} --dir={}\n", shell_word(directory.path.display()))
+}
