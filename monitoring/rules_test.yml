@@ -201,3 +201,23 @@ tests:
         eval_time: 24h5m
         exp_samples:
           - {labels: '{alertname="EtcdMemberQuarantined", instance="b"}', value: 1}
+
+  - name: certificates
+    interval: 1m
+    input_series:
+      # Of two days, half is left.
+      - {series: 'quorate_certificate_start_time_seconds{instance="renewed", flag="cert-file"}', values: "-86400"}
+      - {series: 'quorate_certificate_expiry_time_seconds{instance="renewed", flag="cert-file"}', values: "86400"}
+      # Of five days, a fifth is left.
+      - {series: 'quorate_certificate_start_time_seconds{instance="overdue", flag="cert-file"}', values: "-345600"}
+      - {series: 'quorate_certificate_expiry_time_seconds{instance="overdue", flag="cert-file"}', values: "86400"}
+      # Of a year, 30 days are left.
+      - {series: 'quorate_certificate_start_time_seconds{instance="yearly", flag="cert-file"}', values: "-28944000"}
+      - {series: 'quorate_certificate_expiry_time_seconds{instance="yearly", flag="cert-file"}', values: "2592000"}
+      - {series: 'quorate_certificate_expiry_time_seconds{instance="earlier-release", flag="cert-file"}', values: "86400"}
+    promql_expr_test:
+      - expr: 'max by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="EtcdCertificateExpiring", instance="overdue"}', value: 1}
+          - {labels: '{alertname="EtcdCertificateExpiring", instance="earlier-release"}', value: 1}

@@ -41,6 +41,7 @@ pub fn check() {
         scope.spawn(a_peer_port_that_needs_no_certificate_is_reported);
         scope.spawn(a_peer_port_with_its_own_ca_sees_no_rejection);
         scope.spawn(the_doctor_does_not_report_its_own_rejections);
+        scope.spawn(a_member_may_stop_only_while_the_others_work);
     });
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
@@ -59,6 +60,22 @@ pub fn check() {
     ] {
         assert_eq!(run(&member, arguments).0, Some(status), "{arguments:?}");
     }
+}
+
+fn a_member_may_stop_only_while_the_others_work() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = testkit::cluster::Cluster::start(dir.path(), None);
+    let first = cluster.members[0].take().unwrap();
+    let ask = |arguments: &[&str]| run(&first, &[&["member", "ok-to-stop"], arguments].concat());
+    let expected = "OK to stop m0: a quorum needs 2 of 3 voters, and m1, m2 work.\n".to_owned();
+    assert_eq!(ask(&["--self", "--wait"]), (Some(0), expected));
+    assert_eq!([ask(&["m1", "m2", "--wait"]).0, ask(&["m3"]).0], [Some(1), Some(128)]);
+    cluster.kill(2);
+    assert_eq!(ask(&["m1", "--wait", "--wait-timeout=1ms"]).0, Some(1));
+    let mut waiting = begin(&first, &["member", "ok-to-stop", "m1", "--wait"]);
+    waiting.stderr.as_mut().unwrap().read_exact(&mut [0; "Waiting".len()]).unwrap();
+    cluster.restart(2);
+    assert!(waiting.wait().unwrap().success());
 }
 
 fn a_bundle_gives_the_same_verdict_and_has_no_secrets(member: &Member, bundle: &str) {

@@ -36,6 +36,7 @@ mod repair;
 mod request_limits;
 mod requests;
 mod restarts;
+mod shadow;
 mod slow_readers;
 mod space_reclamation;
 mod startup_errors;

@@ -6,7 +6,7 @@
 //! 2. No voter acts on its word. It serves no hash and no member list, and tells no member that it was removed.
 //! 3. No client finds it, because it publishes no client URL.
 //! 4. It makes no voter scan its database, during which etcd applies no write.
-//! 5. It exits when it cannot store a snapshot, which the leader would otherwise send again and again.
+//! 5. It stops responding when it cannot store a snapshot, which the leader would otherwise send again and again.
 //!
 //! [`Cluster::is_shadow`]: crate::cluster::Cluster::is_shadow
 

@@ -322,3 +322,82 @@ fn a_loopback_client_url_is_wrong_only_for_a_member_that_serves_other_hosts() {
     evidence.probes[1].endpoint = "http://127.0.0.1:2379".to_owned();
     assert_eq!(found(&evidence), [""; 0]);
 }
+
+#[test]
+fn a_status_outranks_the_alarm_metric() {
+    let mut evidence = healthy();
+    set(
+        &mut evidence,
+        2,
+        "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"2\"}",
+        [1.0; 2],
+    );
+    assert_eq!(found(&evidence), ["corrupt m2"]);
+    evidence.probes[0].status = Some(Status {
+        id: "1".to_owned(),
+        ..Status::default()
+    });
+    assert_eq!(found(&evidence), [""; 0]);
+}
+
+#[test]
+fn calls_of_any_method_are_slow_if_they_queue() {
+    let with_calls = |method: &str, handled: [f64; 2]| {
+        let mut evidence = healthy();
+        let labels = format!("{{grpc_method=\"{method}\",grpc_service=\"s\",grpc_type=\"unary\"}}");
+        set(&mut evidence, 2, &format!("grpc_server_handled_total{labels}"), handled);
+        set(
+            &mut evidence,
+            2,
+            &format!("grpc_server_started_total{labels}"),
+            handled.map(|count| count + 40.0),
+        );
+        found(&evidence).join(", ")
+    };
+    assert_eq!(with_calls("Authenticate", [100.0, 110.0]), "requests-slow m2");
+    assert_eq!(with_calls("LeaseTimeToLive", [100.0, 100.0]), "requests-slow m2");
+    assert_eq!(with_calls("Authenticate", [100.0, 900.0]), "");
+    assert_eq!(with_calls("Lock", [100.0, 100.0]), "");
+}
+
+#[test]
+fn one_unknown_voter_of_three_has_no_quorum_elsewhere() {
+    let mut evidence = healthy();
+    kill(&mut evidence, 2);
+    silence(&mut evidence, 1);
+    fail_reads(&mut evidence, 3);
+    set(&mut evidence, 3, "etcd_network_peer_received_bytes_total{From=\"1\"}", [0.0; 2]);
+    let diagnosis = diagnose(&evidence);
+    assert_eq!(diagnosis.findings[0].id, "quorum-lost", "{diagnosis}");
+    assert!(diagnosis.findings[0].advice.contains("etcdutl recover"));
+}
+
+#[test]
+fn certificate_findings_scale_with_the_lifetime() {
+    const HOUR: i64 = 3600;
+    let severity = |lifetime: Option<i64>, left: i64| {
+        let (mut evidence, expiry) = (healthy(), NOW_SECONDS + left);
+        evidence.probes[0].certificate_expiry_seconds = Some(expiry);
+        evidence.probes[0].certificate_start_seconds = lifetime.map(|lifetime| expiry - lifetime);
+        diagnose(&evidence).severity as u8
+    };
+    assert_eq!([8, 5, 2, -1].map(|hours| severity(Some(24 * HOUR), hours * HOUR)), [0, 1, 2, 2]);
+    for lifetime in [Some(365 * 24 * HOUR), None] {
+        assert_eq!([22, 20, 2].map(|days| severity(lifetime, days * 24 * HOUR)), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn findings_that_differ_only_in_their_figures_become_one() {
+    let mut evidence = healthy();
+    for (probe, seconds) in evidence.probes.iter_mut().zip([1, 2, 30]) {
+        probe.reads.iter_mut().for_each(|read| read.took_us = seconds * 1_000_000);
+    }
+    assert_eq!(found(&evidence), ["requests-slow "]);
+    let diagnosis = diagnose(&evidence);
+    assert_eq!(
+        diagnosis.findings[0].evidence,
+        "On m1: The fastest linearizable read took 1.0 s. Likewise on m2, m3."
+    );
+    assert!(diagnosis.summary.starts_with("Requests are slow at m1, m2, m3."));
+}

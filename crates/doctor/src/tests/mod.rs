@@ -5,6 +5,8 @@ mod peer_ports;
 mod proof;
 mod resources;
 mod servers;
+mod shadow;
+mod stopping;
 
 use api::pb::quorate::*;
 

@@ -111,7 +111,12 @@ pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, Str
 fn parameters(common_name: &str, sans: &[String], expiry: i64) -> Result<CertificateParams, String> {
     let mut parameters = CertificateParams::new(sans).map_err(|error| error.to_string())?;
     parameters.distinguished_name = DistinguishedName::new();
-    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    if common_name.is_empty() {
+        // A subject must not be empty.
+        parameters.distinguished_name.push(DnType::OrganizationName, "etcd client");
+    } else {
+        parameters.distinguished_name.push(DnType::CommonName, common_name);
+    }
     // rcgen would derive it from the key, which a renewal keeps. A CRL must be able to name one certificate.
     parameters.serial_number = Some(SerialNumber::from_slice(&random_bytes::<16>()?));
     parameters.not_before = (SystemTime::now() - BACKDATING).into();

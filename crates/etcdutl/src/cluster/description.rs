@@ -9,7 +9,7 @@ use super::Role;
 use crate::Failure;
 
 pub const FORMAT: u64 = 1;
-/// The directory of the administrator's files. Its certificate is for the user `root`.
+/// The directory of the administrator's files.
 pub const ADMIN: &str = "admin";
 const MAX_NAME_BYTES: usize = 63;
 const MAX_ZONE_BYTES: usize = 253;
@@ -27,7 +27,7 @@ pub struct Description {
     /// Further names in every host's server certificate.
     pub sans: Vec<String>,
     pub hosts: Vec<Host>,
-    pub clients: Vec<String>,
+    pub clients: Vec<Client>,
     pub client_ca: Generations,
     pub peer_ca: Generations,
 }
@@ -42,6 +42,14 @@ pub struct Host {
     pub zone: String,
     /// It was added to a running cluster.
     pub joins: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Client {
+    pub name: String,
+    /// The certificate's common name. Empty for a proxy or a client of the JSON API, which log in with a token.
+    pub user: String,
 }
 
 /// The CAs of one port, which are numbered from 1. Two are trusted during a rotation.
@@ -98,6 +106,14 @@ impl Description {
         }
         self.hosts.push(host);
         Ok(())
+    }
+
+    /// Of the hosts and the clients.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.hosts
+            .iter()
+            .map(|host| &host.name)
+            .chain(self.clients.iter().map(|client| &client.name))
     }
 
     pub fn client_urls(&self) -> String {

@@ -10,7 +10,7 @@ use compat::errno;
 use rcgen::KeyPair;
 
 use super::authority::{self, Authority, ExistingCa, Role, Subject};
-use super::description::{ADMIN, Description, FORMAT, Generations, Host};
+use super::description::{Client, Description, FORMAT, Generations, Host};
 use super::settings;
 use crate::Failure;
 
@@ -136,7 +136,7 @@ impl Directory {
             ));
         }
         let description: Description = serde_json::from_slice(&content).map_err(|error| malformed(&file, error))?;
-        for name in description.hosts.iter().map(|host| &host.name).chain(&description.clients) {
+        for name in description.names() {
             super::description::check_name(name, name).map_err(|failure| malformed(&file, failure))?;
         }
         Ok(Directory::new(path, description, Some(lock)))
@@ -257,12 +257,12 @@ impl Directory {
                 if settings::is_loopback(host) { &local } else { &[] },
             ));
         }
-        leaves.extend(self.description.clients.iter().map(|name| Leaf {
-            owner: name.clone(),
-            stem: format!("clients/{name}/client"),
+        leaves.extend(self.description.clients.iter().map(|client| Leaf {
+            owner: client.name.clone(),
+            stem: format!("clients/{}/client", client.name),
             role: Role::Client,
             subject: Subject {
-                common_name: if name == ADMIN { "root" } else { name }.to_owned(),
+                common_name: client.user.clone(),
                 sans: Vec::new(),
             },
         }));
@@ -316,7 +316,7 @@ impl Directory {
             );
         }
         let absolute = std::path::absolute(&self.path).map_err(|error| failed("stat", &self.path, &error))?;
-        for client in &description.clients {
+        for Client { name: client, .. } in &description.clients {
             let variables = settings::of_client(description, &absolute.join("clients").join(client));
             add(format!("clients/{client}/ca.pem"), self.bundle(Role::Client)?, Kind::Public);
             add(format!("clients/{client}/etcdctl.env"), variables, Kind::Public);

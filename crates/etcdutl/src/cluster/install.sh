@@ -1,8 +1,8 @@
 #!/bin/sh
 # Installs this directory's files for the etcd service. Run it as root, on the host that the directory is named after.
 #
-# If the member has no data yet, the script also installs its settings and starts it. Afterwards it replaces only the
-# certificates, and restarts nothing.
+# The first run also installs the settings, and starts the member unless the argument is --no-start. A later run replaces
+# only the certificates, and restarts nothing.
 set -eu
 cd "$(dirname "$0")"
 settings=/etc/etcd/etcd.conf
@@ -27,6 +27,7 @@ replace() { # FILE OWNER MODE
   mv -f "/etc/etcd/$1.new" "/etc/etcd/$1"
 }
 
+[ $# = 0 ] || [ "$*" = --no-start ] || fail "the only option is --no-start."
 [ "$(id -u)" = 0 ] || fail "run this script as root."
 [ -d /run/systemd/system ] || fail "this host does not run systemd. Copy the .pem files to /etc/etcd, and start etcd with the variables of etcd.conf."
 for file in etcd.conf ca.pem peer-ca.pem server.pem server-key.pem peer.pem peer-key.pem; do
@@ -34,16 +35,27 @@ for file in etcd.conf ca.pem peer-ca.pem server.pem server-key.pem peer.pem peer
 done
 name=$(value ETCD_NAME etcd.conf)
 
-data=$(installed ETCD_DATA_DIR)
-data=${data:-$(value ETCD_DATA_DIR etcd.conf)}
-if [ "$(installed ETCD_INITIAL_CLUSTER_TOKEN)" != "$(value ETCD_INITIAL_CLUSTER_TOKEN etcd.conf)" ]; then
-  if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $settings; then
-    fail "$settings or /etc/default/etcd has the settings of another cluster. If that member is obsolete, stop it, and move its settings and its data away."
+install_certificates() {
+  for file in server-key.pem peer-key.pem; do replace $file etcd 600; done
+  for file in ca.pem peer-ca.pem server.pem peer.pem; do replace $file root 644; done
+}
+
+if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $settings; then
+  # A restore can change the token, and a host can get new keys, but not both at once.
+  if ! cmp -s peer-key.pem /etc/etcd/peer-key.pem; then
+    [ "$(installed ETCD_INITIAL_CLUSTER_TOKEN)" = "$(value ETCD_INITIAL_CLUSTER_TOKEN etcd.conf)" ] ||
+      fail "$settings or /etc/default/etcd has the settings of another cluster. If that member is obsolete, stop it, and move its settings and its data away."
+    [ "$(installed ETCD_NAME)" = "$name" ] || fail "these files are for $name, but this host is $(installed ETCD_NAME)."
   fi
-  [ ! -e "$data/member" ] || fail "$data holds another member's data. If it is obsolete, stop the service, and move that directory away."
-elif [ -e "$data/member" ] && [ "$(installed ETCD_NAME)" != "$name" ]; then
-  fail "these files are for $name, but this host runs $(installed ETCD_NAME)."
+  install_certificates
+  echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
+  cmp -s etcd.conf $settings || echo "$settings differs from the one here, and was kept."
+  systemctl is-active --quiet etcd || echo "The member is not running, or not ready. To start it: systemctl enable --now etcd"
+  exit
 fi
+
+data=$(value ETCD_DATA_DIR etcd.conf)
+[ ! -e "$data/member" ] || fail "$data holds another member's data. If it is obsolete, stop the service, and move that directory away."
 
 unit=
 for directory in /usr/lib /lib /etc; do
@@ -58,19 +70,14 @@ fi
 getent passwd etcd >/dev/null || useradd --system --user-group --home-dir /var/lib/etcd --shell /usr/sbin/nologin etcd
 [ -d /var/lib/etcd ] || install -d -o etcd -g "$(id -g etcd)" -m 700 /var/lib/etcd
 [ -d /etc/etcd ] || install -d -m 755 /etc/etcd
-for file in server-key.pem peer-key.pem; do replace $file etcd 600; done
-for file in ca.pem peer-ca.pem server.pem peer.pem; do replace $file root 644; done
-
-if [ -e "$data/member" ]; then
-  echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
-  cmp -s etcd.conf $settings || echo "$settings differs from the one here, and was kept."
-  exit
-fi
-
-[ ! -e $settings ] || cmp -s etcd.conf $settings || cp -p $settings $settings.old
-replace etcd.conf root 640
+install_certificates
 [ -n "$unit" ] || install -m 644 etcd.service /etc/systemd/system/etcd.service
 systemctl daemon-reload
+replace etcd.conf root 640
+if [ $# != 0 ]; then
+  echo "Installed the files of $name. To start it: systemctl enable --now etcd"
+  exit
+fi
 systemctl enable --quiet etcd
 # A member is ready only once its cluster has a quorum.
 systemctl restart --no-block etcd

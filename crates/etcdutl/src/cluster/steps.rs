@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::Directory;
-use super::description::{ADMIN, Host, url};
+use super::description::{ADMIN, Client, Host, url};
 use crate::print::shell_word;
 
 /// A path in the directory, as a word of a command.
@@ -80,8 +80,12 @@ pub fn after_add_host(directory: &Directory, host: &Host) -> String {
     )
 }
 
-pub fn after_client(directory: &Directory, name: &str) -> String {
-    let user = if name == ADMIN { "root" } else { name };
+pub fn after_client(directory: &Directory, client: &Client) -> String {
+    let name = &*client.name;
+    let access = match &*client.user {
+        "" => "needs a token".to_owned(),
+        user => format!("is the user {user}"),
+    };
     let usage = match name {
         "kube-apiserver" => format!(
             "Copy them to /etc/kubernetes/pki/etcd, and start kube-apiserver with:\n     --etcd-servers={}\n     \
@@ -102,7 +106,7 @@ pub fn after_client(directory: &Directory, name: &str) -> String {
         ),
     };
     format!(
-        "{} has ca.pem, client.pem and client-key.pem. With authentication on, the certificate logs in as the user {user}; \
+        "{} has ca.pem, client.pem and client-key.pem. With authentication on, this client {access}; \
          otherwise it has full access.\n{usage}",
         word(directory, &format!("clients/{name}"))
     )
@@ -112,7 +116,11 @@ pub fn after_client(directory: &Directory, name: &str) -> String {
 pub fn distribute(directory: &Directory, is_chosen: impl Fn(&str) -> bool, has_clients: bool) -> String {
     let cluster = &directory.description;
     let hosts = copy_and_install(directory, cluster.hosts.iter().filter(|host| is_chosen(&host.name)));
-    let clients = cluster.clients.iter().filter(|name| has_clients && is_chosen(name));
+    let clients = cluster
+        .clients
+        .iter()
+        .map(|client| &client.name)
+        .filter(|name| has_clients && is_chosen(name));
     let clients: String = clients
         .map(|name| format!("     {}\n", word(directory, &format!("clients/{name}"))))
         .collect();

@@ -11,7 +11,7 @@ use compat::{gojson, output};
 
 use super::Run;
 use crate::Failure;
-use crate::cluster::description::{self, ADMIN, Description, FORMAT, Generations};
+use crate::cluster::description::{self, ADMIN, Client, Description, FORMAT, Generations};
 use crate::cluster::{CA_DAYS, Directory, ExistingCa, Expiry, Role, steps, unix_now};
 use crate::print::Format;
 
@@ -89,7 +89,10 @@ Example: etcdutl cluster init etcd1=192.168.1.11 etcd2=192.168.1.12 etcd3=192.16
 
 For the names kube-apiserver and prometheus, it also prints that program's settings.",
             arguments: Arguments::Exactly(1),
-            flags: &[DIR],
+            flags: &[
+                DIR,
+                Flag::new("no-common-name", Kind::Bool, "false", "Omit the common name, for a proxy or a client of the JSON API"),
+            ],
             run: Some(run_add_client),
             ..Command::new("add-client <name>", "Issues a client certificate")
         },
@@ -185,6 +188,20 @@ fn existing_cas(flags: &Values) -> Result<Vec<ExistingCa>, Failure> {
     Ok(cas)
 }
 
+/// Reads the URL as a member would, and returns its warnings.
+fn check_backup(url: &str) -> Result<Vec<String>, Failure> {
+    if url.is_empty() {
+        return Ok(Vec::new());
+    }
+    description::check_setting("--backup-to", url)?;
+    let target = Target::open(url).map_err(|error| {
+        let advice =
+            "Put what the hosts would take from their environment into the URL, as in az://container?account=NAME";
+        Failure::arguments(format!("--backup-to={error}")).advise(advice)
+    })?;
+    Ok(target.warnings().to_vec())
+}
+
 fn warn_of_count(directory: &mut Directory) {
     let count = directory.description.hosts.len();
     if count.is_multiple_of(2) {
@@ -208,7 +225,10 @@ fn run_init(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
         backup_to: flags.text("backup-to").to_owned(),
         sans: description::assign_sans(&mut hosts, flags.list("san"))?,
         hosts: Vec::new(),
-        clients: vec![ADMIN.to_owned()],
+        clients: vec![Client {
+            name: ADMIN.to_owned(),
+            user: "root".to_owned(),
+        }],
         client_ca: Generations::FIRST,
         peer_ca: Generations::FIRST,
     };
@@ -216,12 +236,10 @@ fn run_init(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     if cluster.client_port == cluster.peer_port {
         return Err(Failure::arguments("--client-port and --peer-port must differ"));
     }
-    if !cluster.backup_to.is_empty() {
-        description::check_setting("--backup-to", &cluster.backup_to)?;
-        Target::open(&cluster.backup_to).map_err(|error| Failure::arguments(format!("--backup-to={error}")))?;
-    }
+    let warnings = check_backup(&cluster.backup_to)?;
     let existing = existing_cas(flags)?;
     let mut directory = Directory::create(directory_flag(flags, "output")?, cluster)?;
+    directory.warnings = warnings;
     Role::BOTH.into_iter().try_for_each(|role| directory.add_ca(role, &existing))?;
     warn_of_count(&mut directory);
     write(&mut directory, |_| false)?;
@@ -277,13 +295,21 @@ fn run_add_client(arguments: &[OsString], flags: &Values) -> Result<String, Fail
     description::check_name(&name, &name)?;
     let mut directory = open(flags)?;
     let clients = &mut directory.description.clients;
-    match clients.iter().find(|other| other.eq_ignore_ascii_case(&name)) {
-        None => clients.push(name.clone()),
-        Some(other) if *other != name => return Err(Failure::arguments(format!("{name}: there is a client {other}"))),
-        Some(_) => {}
+    let client = Client {
+        user: if flags.flag("no-common-name") {
+            String::new()
+        } else {
+            name.clone()
+        },
+        name,
+    };
+    match clients.iter().find(|other| other.name.eq_ignore_ascii_case(&client.name)) {
+        None => clients.push(client.clone()),
+        Some(other) if *other == client => {}
+        Some(other) => return Err(Failure::arguments(format!("there is another client {} already", other.name))),
     }
     write(&mut directory, |_| false)?;
-    Ok(steps::after_client(&directory, &name))
+    Ok(steps::after_client(&directory, &client))
 }
 
 fn run_expiry(_: &[OsString], flags: &Values) -> Result<String, Failure> {
@@ -317,9 +343,7 @@ fn run_expiry(_: &[OsString], flags: &Values) -> Result<String, Failure> {
 fn run_renew(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let (names, mut directory) = (texts(arguments), open(flags)?);
     let cluster = &mut directory.description;
-    let is_known =
-        |name: &String| cluster.clients.contains(name) || cluster.hosts.iter().any(|host| host.name == *name);
-    if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
+    if let Some(unknown) = names.iter().find(|name| cluster.names().all(|known| known != *name)) {
         return Err(Failure::arguments(format!("there is no host or client {}", quote(unknown))));
     }
     if flags.uint("days") != 0 {

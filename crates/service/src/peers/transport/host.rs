@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use api::MemberId;
@@ -30,10 +31,16 @@ pub struct MemberHost {
     /// Signals that messages are queued for the replicator.
     pub arrived: Notify,
     pub(crate) first_contact: Arc<Gate>,
+    /// A shadow has failed to store a snapshot. The leader sends no other to a member that does not respond, whereas an
+    /// exit would bring one with each restart by a supervisor.
+    pub(crate) is_silent: AtomicBool,
 }
 
 impl MemberHost {
     fn enqueue(&self, message: Message) -> Result<(), Refusal> {
+        if self.is_silent.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         if self.node.raft().waiting() >= RECEIVE_QUEUE {
             return Err(Refusal::Full);
         }
@@ -178,8 +185,10 @@ impl MemberHost {
         if let (None, Err(error)) = (&read_error, &written)
             && self.node.cluster().is_shadow()
         {
-            let message = "this shadow cannot store the leader's snapshot, and exits so that it is not sent again";
-            log::fatal(message, &[log::error_field(error)]);
+            let message =
+                "this shadow cannot store the leader's snapshot, and ignores the cluster until it is restarted";
+            log::error(message, &[log::error_field(error)]);
+            self.is_silent.store(true, Ordering::Relaxed);
         }
         read_error.map_or(written, Err)
     }

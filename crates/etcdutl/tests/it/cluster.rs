@@ -1,0 +1,283 @@
+//! `etcdutl cluster`, as a process. OpenSSL judges the certificates; `tests/kubelab` starts members from them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+const INIT: &str = "init a=192.0.2.1 b=[2001:db8::2] c=C.example.com. --output=prod";
+
+struct Workspace(tempfile::TempDir);
+
+impl Workspace {
+    fn new() -> Workspace {
+        Workspace(tempfile::tempdir().unwrap())
+    }
+
+    fn initialized() -> Workspace {
+        let workspace = Workspace::new();
+        workspace.succeed(INIT);
+        workspace
+    }
+
+    fn run(&self, program: &str, words: &str) -> Output {
+        Command::new(program).args(words.split(' ')).current_dir(&self.0).output().unwrap()
+    }
+
+    fn cluster(&self, words: &str) -> Output {
+        self.run(env!("CARGO_BIN_EXE_etcdutl"), &format!("cluster {words}"))
+    }
+
+    /// Returns stdout and stderr.
+    fn succeed(&self, words: &str) -> String {
+        let output = self.cluster(words);
+        assert!(output.status.success(), "{words}: {output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    fn fail_without_writing(&self, words: &str, reason: &str) {
+        let (before, output) = (self.files(), self.cluster(words));
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && error.contains(reason), "{words}: {error}");
+        assert_eq!(self.files(), before, "{words}");
+    }
+
+    fn openssl(&self, words: &str) {
+        let output = self.run("openssl", words);
+        assert!(output.status.success(), "{words}: {output:?}");
+    }
+
+    fn verifies(&self, ca: &str, options_and_file: &str) -> bool {
+        self.run("openssl", &format!("verify -CAfile {ca} {options_and_file}"))
+            .status
+            .success()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Each file and directory, with its content.
+    fn files(&self) -> BTreeMap<PathBuf, String> {
+        let (mut files, mut directories) = (BTreeMap::new(), vec![self.0.path().to_owned()]);
+        while let Some(directory) = directories.pop() {
+            for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+                files.insert(path.clone(), fs::read_to_string(&path).unwrap_or_default());
+                directories.extend(path.is_dir().then_some(path));
+            }
+        }
+        files
+    }
+
+    /// The files that a command changes or deletes.
+    fn changes(&self, words: &str) -> Vec<String> {
+        let before = self.files();
+        self.succeed(words);
+        let after = self.files();
+        let changed = before.iter().filter(|(path, content)| after.get(*path) != Some(content));
+        changed
+            .map(|(path, _)| path.strip_prefix(self.path("prod")).unwrap().display().to_string())
+            .collect()
+    }
+}
+
+fn variable(file: &Path, name: &str) -> String {
+    let script = format!(". \"$0\"; printf %s \"${name}\"");
+    String::from_utf8(Command::new("sh").args(["-c", &script]).arg(file).output().unwrap().stdout).unwrap()
+}
+
+#[test]
+fn each_certificate_is_valid_only_for_its_names_and_its_port() {
+    let workspace = Workspace::new();
+    workspace.succeed(&format!("{INIT} --san=lb.example.com --san=a=10.0.0.1,*.pods.example.com"));
+    for (options, is_valid) in [
+        ("-purpose sslserver -verify_ip 192.0.2.1 prod/hosts/a/server.pem", true),
+        ("-purpose sslclient -verify_ip 10.0.0.1 prod/hosts/a/server.pem", true),
+        ("-verify_ip 2001:db8::2 prod/hosts/b/server.pem", true),
+        ("-verify_ip 10.0.0.1 prod/hosts/b/server.pem", false),
+        ("-verify_hostname c.example.com prod/hosts/c/server.pem", true),
+        ("-verify_hostname lb.example.com prod/hosts/c/server.pem", true),
+        ("-verify_hostname x.pods.example.com prod/hosts/c/server.pem", true),
+        ("-x509_strict -purpose sslclient prod/clients/admin/client.pem", true),
+        ("-purpose sslserver prod/clients/admin/client.pem", false),
+        ("prod/hosts/a/peer.pem", false),
+    ] {
+        assert_eq!(workspace.verifies("prod/clients/admin/ca.pem", options), is_valid, "{options}");
+    }
+    assert!(workspace.verifies("prod/hosts/b/peer-ca.pem", "-verify_ip 10.0.0.1 prod/hosts/a/peer.pem"));
+    assert!(!workspace.verifies("prod/hosts/b/peer-ca.pem", "prod/clients/admin/client.pem"));
+}
+
+#[test]
+fn keys_are_private_and_each_is_in_one_file() {
+    let keys = Workspace::initialized();
+    let token =
+        |workspace: &Workspace| variable(&workspace.path("prod/hosts/a/etcd.conf"), "ETCD_INITIAL_CLUSTER_TOKEN");
+    assert_ne!(token(&keys), token(&Workspace::initialized()));
+    let mut contents = Vec::new();
+    for (path, content) in keys.files().into_iter().filter(|(_, content)| content.contains("PRIVATE KEY")) {
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+        assert!(!contents.contains(&content), "{path:?}");
+        contents.push(content);
+    }
+    assert_eq!(contents.len(), 2 + 3 * 2 + 1);
+}
+
+#[test]
+fn a_shell_reads_the_settings_as_they_were_given() {
+    let workspace = Workspace::new();
+    let printed =
+        workspace.succeed("init a=192.0.2.1,b=::2 --zone=b=$(x) --backup-to=file:///b/$HOME&;c --output=prod");
+    assert!(printed.contains("Warning: 2 members"), "{printed}");
+    workspace.succeed("add-host c=c.example.com --zone=z --dir=prod");
+    for (host, name, value) in [
+        ("a", "ETCD_BACKUP_TO", "file:///b/$HOME&;c"),
+        ("b", "ETCD_ZONE", "$(x)"),
+        ("b", "ETCD_LISTEN_PEER_URLS", "https://[::2]:2380"),
+        ("b", "ETCD_INITIAL_CLUSTER_STATE", "new"),
+        ("c", "ETCD_LISTEN_PEER_URLS", "https://0.0.0.0:2380"),
+        ("c", "ETCD_INITIAL_CLUSTER_STATE", "existing"),
+        (
+            "c",
+            "ETCD_INITIAL_CLUSTER",
+            "a=https://192.0.2.1:2380,b=https://[::2]:2380,c=https://c.example.com:2380",
+        ),
+    ] {
+        assert_eq!(variable(&workspace.path(&format!("prod/hosts/{host}/etcd.conf")), name), value);
+    }
+}
+
+#[test]
+fn bad_input_is_named_and_writes_nothing() {
+    let workspace = Workspace::initialized();
+    for (arguments, reason) in [
+        ("a", "\"a\": give each host as NAME=ADDRESS"),
+        ("../a=b", "\"../a=b\": a name has"),
+        ("a=192.168.1.300", "\"192.168.1.300\" is neither"),
+        ("a=https://b:2380", "\"a=https://b:2380\": give an IP address"),
+        ("a=0.0.0.0", "cannot connect"),
+        ("a=b A=c", "A=c: a=b has the same name"),
+        ("a=::2 b=0::2", "has the same address"),
+        ("a=b --zone=c=z", "\"--zone=c=z\""),
+        ("a=b --san=a=-", "\"--san=a=-\""),
+        ("a=b --days=0", "--days"),
+        ("a=b --peer-port=2379", "--peer-port"),
+        ("a=b --backup-to=/backups", "--backup-to"),
+        ("a=b --ca-cert=prod/ca/client-1.pem", "--ca-key"),
+        (
+            "a=b --ca-cert=prod/ca/client-1.pem --ca-key=prod/ca/peer-1-key.pem",
+            "matches the key",
+        ),
+        (
+            "a=b --peer-ca-cert=prod/hosts/a/peer.pem --peer-ca-key=prod/hosts/a/peer-key.pem",
+            "--peer-ca-cert",
+        ),
+    ] {
+        workspace.fail_without_writing(&format!("init {arguments} --output=new"), reason);
+    }
+    workspace.fail_without_writing(INIT, "not empty");
+    for (arguments, reason) in [
+        ("add-host d=192.0.2.1", "same address"),
+        ("add-client ../x", "a name has"),
+        ("add-client Admin", "another client"),
+        ("renew d", "no host or client"),
+        ("remove-host d", "no host"),
+        ("rotate-ca switch", "no rotation"),
+        ("rotate-ca finish", "no rotation"),
+    ] {
+        workspace.fail_without_writing(&format!("{arguments} --dir=prod"), reason);
+    }
+}
+
+#[test]
+fn existing_cas_sign_in_each_key_format() {
+    for generate in [
+        "genrsa -traditional -out key 2048",
+        "ecparam -name secp384r1 -genkey -out key",
+        "genpkey -algorithm ed25519 -out key",
+    ] {
+        let workspace = Workspace::new();
+        workspace.openssl(generate);
+        workspace.openssl("req -x509 -key key -subj /C=DE/O=Example/CN=own -days 30 -out cert");
+        // As a Windows editor saves it, with the key in the same file.
+        let both = ["cert", "key"]
+            .map(|name| fs::read_to_string(workspace.path(name)).unwrap())
+            .concat();
+        fs::write(workspace.path("both"), format!("\u{feff}{}", both.replace('\n', "\r\n"))).unwrap();
+        let printed = workspace.succeed(&format!("{INIT} --ca-cert=both --ca-key=both"));
+        assert!(printed.contains("the client CA expires at"), "{printed}");
+        assert!(
+            workspace.verifies("cert", "prod/hosts/a/server.pem")
+                && !workspace.verifies("cert", "prod/hosts/a/peer.pem")
+        );
+        assert!(!fs::read_to_string(workspace.path("prod/hosts/a/ca.pem")).unwrap().contains("KEY"));
+        assert!(workspace.changes("add-client app --dir=prod").eq(&["cluster.json"]));
+    }
+}
+
+#[test]
+fn a_renewal_changes_only_the_chosen_certificates() {
+    let workspace = Workspace::initialized();
+    let changed = workspace.changes("renew b admin --dir=prod");
+    assert_eq!(changed, ["clients/admin/client.pem", "hosts/b/peer.pem", "hosts/b/server.pem"]);
+    workspace.succeed("renew a --days=10 --dir=prod");
+    let rows: serde_json::Value = serde_json::from_str(&workspace.succeed("expiry -w json --dir=prod")).unwrap();
+    let is_short = |row: &&serde_json::Value| row["daysLeft"].as_i64().unwrap() <= 10;
+    let short: Vec<_> = rows.as_array().unwrap().iter().filter(is_short).map(|row| &row["file"]).collect();
+    assert_eq!(short, ["hosts/a/server.pem", "hosts/a/peer.pem"]);
+}
+
+#[test]
+fn hosts_trust_each_other_across_one_step_of_a_rotation() {
+    let workspace = Workspace::initialized();
+    for round in 0..2 {
+        for step in ["trust", "switch", "finish"] {
+            workspace.run("cp", &format!("-r prod/hosts/a before-{round}-{step}"));
+            let command = format!("rotate-ca {step} --dir=prod");
+            assert!(
+                workspace
+                    .changes(&command)
+                    .iter()
+                    .all(|file| !file.contains("key") && !file.ends_with(".conf"))
+            );
+            assert_eq!(workspace.changes(&command), [""; 0], "{step} again");
+            let (old, new) = (format!("before-{round}-{step}"), "prod/hosts/b".to_owned());
+            for (ca, leaf) in [("ca.pem", "server.pem"), ("peer-ca.pem", "peer.pem")] {
+                assert!(workspace.verifies(&format!("{old}/{ca}"), &format!("{new}/{leaf}")), "{step}");
+                assert!(workspace.verifies(&format!("{new}/{ca}"), &format!("{old}/{leaf}")), "{step}");
+            }
+            if step == "trust" {
+                workspace.fail_without_writing("rotate-ca finish --dir=prod", "switch first");
+            }
+        }
+        assert!(!workspace.verifies("prod/hosts/b/ca.pem", &format!("before-{round}-trust/server.pem")));
+    }
+    let changed = workspace.changes("rotate-ca trust --only=peer --dir=prod");
+    assert!(
+        changed.iter().all(|file| file == "cluster.json" || file.ends_with("/peer-ca.pem")),
+        "{changed:?}"
+    );
+}
+
+#[test]
+fn an_interrupted_command_can_be_repeated() {
+    let workspace = Workspace::initialized();
+    let description = workspace.path("prod/cluster.json");
+    let before = fs::read(&description).unwrap();
+    // The new CAs were written, but not the description.
+    workspace.succeed("rotate-ca trust --dir=prod");
+    fs::write(&description, before).unwrap();
+    assert!(
+        workspace
+            .changes("rotate-ca trust --dir=prod")
+            .iter()
+            .all(|file| !file.contains("key"))
+    );
+    // The description was written, but not every certificate.
+    let certificate = workspace.path("prod/hosts/c/peer.pem");
+    let before = fs::read(&certificate).unwrap();
+    workspace.succeed("rotate-ca switch --dir=prod");
+    fs::write(&certificate, before).unwrap();
+    assert_eq!(workspace.changes("rotate-ca switch --dir=prod"), ["hosts/c/peer.pem"]);
+}
