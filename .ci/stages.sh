@@ -202,6 +202,15 @@ stage_trial() {
   timeout 400 tests/interop/trial "$bin" "$go36"
 }
 
+stage shadow default test "faults of a shadow beside etcd 3.5, 3.6 and 3.7" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
+stage_shadow() {
+  local reference pid pids=()
+  for reference in "$go35" "$go36" "$go37"; do
+    timeout 400 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
+  done
+  for pid in "${pids[@]}"; do wait "$pid"; done
+}
+
 stage golden default test "golden files of etcd 3.7.4" "binaries" "offline" "python3 openssl"
 stage_golden() {
   tests/golden/etcdctl "$bin"
@@ -341,6 +350,9 @@ stage_chart() {
 stage lab default alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
 stage_lab() { tests/kubelab/run "$cache" "$artifacts" package single; }
 
+stage lab-deploy default alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
+stage_lab_deploy() { tests/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
+
 # Only before a release
 
 stage api release build "no released public item has disappeared; quorate builds alone" "" "" "$rust python3"
@@ -422,10 +434,11 @@ stage_arm64_tests() {
     filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
 }
 
-for story in migrate35 migrate36 operate chart; do
+for story in migrate35 migrate36 operate chart shadow; do
   stage "lab-$story" release alone "the story $story under kubeadm, in the lab" "packages etcd35 etcd36" "kubelab" "$lab"
 done
 stage_lab_migrate35() { tests/kubelab/run "$cache" "$artifacts" migrate35; }
 stage_lab_migrate36() { tests/kubelab/run "$cache" "$artifacts" migrate36; }
 stage_lab_operate() { tests/kubelab/run "$cache" "$artifacts" operate; }
 stage_lab_chart() { tests/kubelab/run "$cache" "$artifacts" chart; }
+stage_lab_shadow() { tests/kubelab/run "$cache" "$artifacts" shadow; }

@@ -75,7 +75,18 @@ install_package() { # RELEASE HOST...: follows Install with the files of packagi
   for host in "${@:2}"; do on "$host" "if systemctl is-enabled etcd; then systemctl start etcd; fi"; done
 }
 
-deploy_step() { block "$handbook/../../docs/getting-started/deploy.md" Deploy "$1"; } # NUMBER
+deploy_step() { block "$handbook/../../docs/getting-started/deploy.md" "Create the cluster" "$1"; } # NUMBER
+
+# Runs a page's commands in /mnt, as the operator's own machine would. /mnt/home is the home directory on every host.
+# shellcheck disable=SC2317 # The commands call these functions.
+as_operator() ( # COMMANDS
+  scp() { cp -r "$2" home; }
+  ssh() { on "etcd${2: -1}" "cd /mnt/home; ${*:3}"; }
+  etcdutl() { on etcd1 "cd /mnt; etcdutl $*"; }
+  etcdctl() { await etcd1 "etcdctl $*"; }
+  mkdir -p /mnt/home
+  cd /mnt && eval "$1"
+)
 
 expect_one_cluster() { # of the first three hosts
   local n from

@@ -1,0 +1,159 @@
+"""The pages Deploy, TLS certificates, Upgrade and Try Quorate beside etcd, under a real systemd."""
+
+import contextlib
+import os
+import re
+import threading
+
+from kubernetes import Client, Cluster, Page
+from lab import run, say, until
+
+SUDO = '#!/bin/sh\nexec "$@"\n'
+
+
+class Operator:
+    """The operator's own machine, which is the lab's switch. Its scp and ssh enter the hosts' namespaces."""
+
+    def __init__(self, lab, hosts):
+        self.home, self.programs = lab.directory / "operator", lab.shared / "unpacked"
+        self.home.mkdir()
+        enter = "".join(f"{host.address}) init={host.init} root={host.root} ;; " for host in hosts)
+        self.functions = f"""
+            find_host() {{ case ${{1%:}} in {enter} *) return 1 ;; esac; }}
+            scp() {{ find_host "$3" && cp -r "$2" "$root/root"; }}
+            ssh() {{ find_host "$2" && nsenter -t "$init" -a env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin sh -c "cd /root; ${{*:3}}"; }}
+            [ ! -e prod ] || . prod/clients/admin/etcdctl.env
+        """
+
+    def run(self, script, check=True):
+        script = script.replace("192.168.1.", "10.77.0.")
+        path = f"{self.programs}:{os.environ['PATH']}"
+        return run("bash", "-ec", f"cd {self.home}; {self.functions}\n{script}", check=check, env={"PATH": path})
+
+
+@contextlib.contextmanager
+def writing(operator, etcdctl, procedure):
+    """Each write is a new process of etcd's own etcdctl, so each needs a new TLS handshake. None is retried."""
+    results, is_done = [], threading.Event()
+
+    def write():
+        while not is_done.wait(0.05):
+            results.append(operator.run(f"{etcdctl} put '{procedure}/{len(results)}' value", check=False))
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        until("a write", lambda: results)
+        yield
+        count = len(results)
+        until("further writes", lambda: len(results) > count + 5)
+    finally:
+        is_done.set()
+        writer.join()
+    failures = [result for result in results if result != "OK\n"]
+    assert not failures, f"{procedure}: {len(failures)} writes failed: {failures[0]}"
+    assert operator.run(f"etcdctl get '{procedure}/' --prefix --print-value-only").count("value") == len(results)
+    say(f"{procedure}: 0 of {len(results)} writes failed, none lost")
+
+
+def served(host, field):
+    fetch = "openssl s_client -connect {}:{} </dev/null 2>/dev/null | openssl x509 -noout -{}"
+    return [host.run(fetch.format(host.address, port, field)) for port in (2379, 2380)]
+
+
+def deploy(lab, references, install):
+    hosts = [lab.add_host() for _ in range(3)]
+    for host in hosts:
+        (host.bin / "sudo").write_text(SUDO)
+        host.run(f"chmod +x /usr/local/bin/sudo; ln -s /lab/release/* .; {install}")
+    operator, etcdctl = Operator(lab, hosts), references / "etcd-3.7/bin/etcdctl"
+    init, distribute, check = Page("deploy.md").blocks["Create the cluster"]
+    printed = operator.run(init)
+    # The commands that it prints start the cluster, and those of the page distribute later files.
+    operator.run("\n".join(re.findall(r"^ +((?:scp|ssh) .*)", printed, re.MULTILINE)))
+
+    def healthy():
+        report = operator.run(check, check=False)
+        return "(3 of 3 voters working)" in report and report
+
+    say(until("three working voters", healthy, 60).splitlines()[0])
+    for host in hosts:
+        assert host.run("systemctl is-enabled etcd; stat -c '%U %a' /etc/etcd/*-key.pem") == "enabled\n" + "etcd 600\n" * 2
+    processes = [host.run("systemctl show etcd -p MainPID") for host in hosts]
+    wrong = operator.run("scp -r prod/hosts/etcd1 10.77.0.12:; ssh -t 10.77.0.12 sh etcd1/install.sh", check=False)
+    assert "these files are for etcd1" in wrong, wrong
+    other = "etcdutl cluster init etcd2=10.77.0.12 --output=other; scp -r other/hosts/etcd2 10.77.0.12:"
+    wrong = operator.run(f"{other}; ssh -t 10.77.0.12 sh etcd2/install.sh", check=False)
+    assert "another cluster" in wrong, wrong
+    hosts[1].run("rm -r etcd1 etcd2")
+
+    certificates = Page("../operating/certificates.md").blocks
+    with writing(operator, etcdctl, "renewal"):
+        before = [served(host, "serial") for host in hosts]
+        operator.run(certificates["Rotate certificates"][0] + distribute)
+    assert all(set(served(host, "serial")).isdisjoint(old) for host, old in zip(hosts, before, strict=True))
+    operator.run("cp -r prod/clients/admin old")
+    with writing(operator, etcdctl, "CA rotation"):
+        for step in certificates["Rotate a CA"][0].splitlines():
+            operator.run(f"{step}\n{step}\n{distribute}")
+    assert all("CA 2" in issuer for host in hosts for issuer in served(host, "issuer"))
+    assert operator.run("ETCDCTL_CERT=old/client.pem etcdctl put old certificate || echo rejected").endswith("rejected\n")
+    assert processes == [host.run("systemctl show etcd -p MainPID") for host in hosts], "a member has restarted"
+
+    with writing(operator, etcdctl, "rolling restart"):
+        restart = Page("../operating/upgrade.md").blocks["Restart the cluster"][0]
+        assert operator.run(restart, check=False).count("OK to stop") == 3
+    assert all(host.run("systemctl show etcd -p MainPID") != old for host, old in zip(hosts, processes, strict=True))
+    say(until("three working voters", healthy, 60).splitlines()[0])
+
+
+def from_package(lab, _, references):
+    deploy(lab, references, "dpkg --install etcd-server_*.deb")
+
+
+def from_archive(lab, _, references):
+    deploy(lab, references, Page("install.md").blocks["Archive"][0])
+
+
+def shadow(lab, cache, references):
+    cluster, page = Cluster(lab, cache, ["1.34.3"], references / "etcd-3.6/bin"), Page("shadow.md")
+    first, spare = cluster.create(is_stock=True), lab.add_host()
+    client = Client(first)
+    (spare.bin / "sudo").write_text(SUDO)
+    spare.run("chmod +x /usr/local/bin/sudo; dpkg --install /lab/release/etcd-server_*.deb; install -d -o etcd /lab/backups")
+    pki = "/etc/kubernetes/pki/etcd"
+    variables = {"host": spare.address, "backup": "file:///lab/backups", "ca": f"{pki}/ca.crt", "key": f"{pki}/ca.key"}
+
+    def compared():
+        revision = client.await_write()
+        first.run(f". /etc/kubernetes/quorate.sh; etcdctl compaction {revision} --physical")
+        report = page.run(first, "Read the result", check=False, **variables)
+        return re.search(r"([3-9]) of \1 comparisons.*", report)
+
+    def add():
+        page.run(first, "Add the shadow", **variables)
+        first.run("cp -r trial/hosts/shadow /lab")
+        spare.run("mv /lab/shadow .")
+        page.run(spare, "Add the shadow", 1)
+        say(until("three comparisons", compared, 120)[0])
+
+    def remove():
+        page.run(first, "Remove the shadow")
+        until("the shadow's exit", lambda: spare.run("systemctl show etcd --value -p SubState") == "dead\n", 60)
+        spare.run("systemctl disable etcd; rm -r shadow /etc/etcd /var/lib/etcd/default")
+
+    with client.watching("a shadow under kubeadm"):
+        page.run(first, "Check the cluster")
+        add()
+        first.run("kubectl create secret generic precious --from-literal=a=b; kubectl delete secret precious")
+        deleted = {"deleted": "/registry/secrets/default/precious", "prefix": "/registry/secrets/"}
+        until("the backup", lambda: "DELETE" in first.run(f"etcdutl backup history file:///lab/backups {deleted['deleted']}"))
+        page.run(first, "Recover deleted keys", **variables, **deleted)
+        assert first.run("kubectl get secret precious -o jsonpath={.data.a}") == "Yg=="
+        say("a deleted secret is back")
+        remove()
+    with client.watching("kubeadm join"):
+        cluster.join()
+    with client.watching("a second shadow"):
+        add()
+        remove()
