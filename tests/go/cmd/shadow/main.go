@@ -162,6 +162,8 @@ func tooSmallForSnapshot(t *trial) {
 		t.expectDoctor("WARNING shadow-failed")
 		check(failures() == before, "the leader keeps sending snapshots")
 		t.restartVoter()
+		// Without a snapshot it knows no members, and so believes none that says it was removed.
+		t.shadow.Stop()
 		t.removeShadow()
 	})
 }
