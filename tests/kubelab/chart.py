@@ -145,12 +145,15 @@ def chart(lab, cache, _):
     until("the deletion of two claims", lambda: len(listed("pvc", ".metadata.name")) == 3)
     assert pods <= set(listed("pods", ".metadata.uid")), "scaling has restarted a member"
     with load.watching("scaling to 0 with kubectl, and back"):
-        first.run("kubectl scale statefulset store --replicas=0; kubectl wait --for=delete pods -l app.kubernetes.io/component=member")
+        first.run("kubectl scale statefulset store --replicas=0")
+        until("the last pod's end", lambda: not first.run("kubectl get pods -l app.kubernetes.io/component=member -o name"))
         first.run("kubectl scale statefulset store --replicas=3")
         voters("store", 3)
     with load.watching("upgrade with a new flag"):
         ids = voters("store", 3)
+        refusals = first.run("kubectl get events --field-selector=reason=FailedPreStopHook -o name")
         apply("Change values and scale", flags={"max-txn-ops": 256})
+        assert first.run("kubectl get events --field-selector=reason=FailedPreStopHook -o name") == refusals, "ok-to-stop has refused"
         assert voters("store", 3) == ids and first.run("kubectl get pods -o yaml").count("--max-txn-ops=256") == 3
     assert listed("secrets", r".data.tls\.crt") == certificates
 

@@ -85,7 +85,6 @@ def deploy(lab, references, install):
     other = "etcdutl cluster init etcd2=10.77.0.12 --output=other; scp -r other/hosts/etcd2 10.77.0.12:"
     wrong = operator.run(f"{other}; ssh -t 10.77.0.12 sh etcd2/install.sh", check=False)
     assert "another cluster" in wrong, wrong
-    hosts[1].run("rm -r etcd1 etcd2")
 
     certificates = Page("../operating/certificates.md").blocks
     with writing(operator, etcdctl, "renewal"):
@@ -122,7 +121,7 @@ def shadow(lab, cache, references):
     (spare.bin / "sudo").write_text(SUDO)
     spare.run("chmod +x /usr/local/bin/sudo; dpkg --install /lab/release/etcd-server_*.deb; install -d -o etcd /lab/backups")
     pki = "/etc/kubernetes/pki/etcd"
-    variables = {"host": spare.address, "backup": "file:///lab/backups", "ca": f"{pki}/ca.crt", "key": f"{pki}/ca.key"}
+    variables = {"address": spare.address, "backup": "file:///lab/backups", "ca": f"{pki}/ca.crt", "key": f"{pki}/ca.key"}
 
     def compared():
         revision = client.await_write()

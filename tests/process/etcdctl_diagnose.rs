@@ -68,6 +68,7 @@ fn a_member_may_stop_only_while_the_others_work() {
     let first = cluster.members[0].take().unwrap();
     let ask = |arguments: &[&str]| run(&first, &[&["member", "ok-to-stop"], arguments].concat());
     let expected = "OK to stop m0: a quorum needs 2 of 3 voters, and m1, m2 work.\n".to_owned();
+    assert_eq!(ask(&["m0", "--wait"]), (Some(0), expected.clone()));
     assert_eq!(ask(&["--self", "--wait"]), (Some(0), expected));
     assert_eq!([ask(&["m1", "m2", "--wait"]).0, ask(&["m3"]).0], [Some(1), Some(128)]);
     cluster.kill(2);

@@ -355,7 +355,7 @@ impl<'e> Member<'e> {
         }
     }
 
-    pub fn is_connected_to(&self, other: &Member<'_>) -> bool {
+    fn is_connected_to(&self, other: &Member<'_>) -> bool {
         (self.report().is_some() || self.window().is_some()) && !self.cannot_reach(other)
     }
 

@@ -2,13 +2,21 @@
 //!
 //! Only a voter that the doctor has proved to work counts, and only together with those that it is connected to.
 
+use std::time::Duration;
+
 use compat::strconv::quote;
 
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, State};
 use crate::headline::Headline;
 use crate::render::count;
 use crate::rules::{self, Gap, missing_proof, names};
-use crate::{Evidence, plan_hashes};
+use crate::{Evidence, Severity, plan_hashes};
+
+/// How long to examine the cluster: three periods of the link heartbeats, and more than a dead link needs to time out.
+pub const WINDOW: Duration = Duration::from_millis(5300);
+const LINK_HEARTBEAT_MS: u64 = 1667;
+/// The versions of etcd that can keep a dead link active for minutes, each with the size of its link heartbeat.
+const WITHOUT_READ_TIMEOUT: [(&str, f64); 2] = [("3.5.", 30.0), ("3.6.", 20.0)];
 
 /// Why the members must not stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +58,7 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
         return Err(Refusal::Never(format!("{needed}, and {} would remain", remaining.len())));
     }
     if headline.has_no_margin() {
-        return Err(Refusal::NotNow(format!("the cluster does not work now. {}", headline.text())));
+        return Err(Refusal::NotNow("the cluster does not work now".to_owned()));
     }
     let obstacle = |member: &Member<'_>| why_not_working(&headline, member);
     let working: Vec<&Member<'_>> = remaining.iter().copied().filter(|member| obstacle(member).is_none()).collect();
@@ -64,20 +72,49 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
     // They work now, but perhaps only through a leader that is about to stop.
     let could_lead = |candidate: &&Member<'_>| {
         let is_linked = |other: &&&Member<'_>| {
-            other.id == candidate.id || candidate.is_connected_to(other) && other.is_connected_to(candidate)
+            other.id == candidate.id || receives(&cluster, candidate, other) && receives(&cluster, other, candidate)
         };
         working.iter().filter(is_linked).count() >= cluster.quorum()
     };
     let remain = names(working.iter().copied());
     if !working.iter().any(could_lead) {
-        return Err(Refusal::NotNow(format!("{needed}, but {remain} are not connected to each other")));
+        return Err(Refusal::NotNow(format!(
+            "{needed}, but {remain} have not proved to be connected to each other"
+        )));
     }
-    let caveat = if working.iter().all(|member| cluster.is_compared(member)) {
-        ""
-    } else {
-        "; their hashes could not be compared"
+    let mut text = format!("{needed}, and {remain} work");
+    if !working.iter().all(|member| cluster.is_compared(member)) {
+        text += "; their hashes could not be compared";
+    }
+    // With an expired certificate, for example, the member could not return.
+    if let Some(critical) = findings.list.iter().find(|finding| finding.severity == Severity::Critical) {
+        text += &format!("; but note that the doctor reports {} as critical", critical.id);
+    }
+    Ok(text)
+}
+
+/// Whether messages from `other` reach `member`. Followers send each other nothing but link heartbeats.
+fn receives(cluster: &Cluster<'_>, member: &Member<'_>, other: &Member<'_>) -> bool {
+    let is_active =
+        |peer: &Member<'_>| member.last(&format!("etcd_network_active_peers Remote={}", peer.id)) > Some(0.0);
+    if member.hears(other) {
+        return true;
+    }
+    if member.cannot_reach(other) || !is_active(other) {
+        return false;
+    }
+    let version = member.version().unwrap_or_default();
+    let Some((_, bytes)) = WITHOUT_READ_TIMEOUT.iter().find(|(minor, _)| version.starts_with(minor)) else {
+        return true;
     };
-    Ok(format!("{needed}, and {remain} work{caveat}"))
+    // etcd counts all link heartbeats under the ID 0, so a lack of any puts every link in doubt. A peer has two streams.
+    let peers = cluster
+        .all()
+        .filter(|peer| peer.id != member.id && peer.state != State::Down && is_active(peer));
+    let ms = member.window().map_or(0, |(first, last)| last.at_ms.saturating_sub(first.at_ms));
+    let periods = ms / LINK_HEARTBEAT_MS;
+    let expected = (2 * periods * peers.count() as u64) as f64 * bytes;
+    periods > 0 && member.change("etcd_network_peer_received_bytes_total From=0") >= Some(expected)
 }
 
 fn find<'c, 'e>(cluster: &'c Cluster<'e>, name: &str) -> Result<&'c Member<'e>, Refusal> {

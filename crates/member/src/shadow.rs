@@ -5,8 +5,10 @@
 //! 1. It proposes nothing but its own name. It raises no alarm, and never asks for promotion.
 //! 2. No voter acts on its word. It serves no hash and no member list, and tells no member that it was removed.
 //! 3. No client finds it, because it publishes no client URL.
-//! 4. It makes no voter scan its database, during which etcd applies no write.
+//! 4. It asks only for hashes that a voter has stored or compacted, unless that voter lags by seconds. etcd would scan
+//!    its database for any other, and apply no write meanwhile.
 //! 5. It stops responding when it cannot store a snapshot, which the leader would otherwise send again and again.
+//!    If its process freezes in a transfer, during which the leader's database grows, the kernel kills it.
 //!
 //! [`Cluster::is_shadow`]: crate::cluster::Cluster::is_shadow
 

@@ -2,6 +2,8 @@
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod delalloc;
+#[doc(hidden)]
+pub mod kill_timer;
 mod read_errors;
 
 use std::fs::{File, OpenOptions};

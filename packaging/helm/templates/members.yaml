@@ -66,8 +66,8 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.placement.requireEvenZones }}
           labelSelector: {{ toJson $members }}
-      # 60 s for the preStop hook, and 30 s for the member.
-      terminationGracePeriodSeconds: 90
+      # 30 s for the preStop hook, and 30 s for the member.
+      terminationGracePeriodSeconds: 60
       containers:
         - name: etcd
           {{- include "quorate.container" . | nindent 10 }}
@@ -134,7 +134,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [etcdctl, member, ok-to-stop, --self, --wait, --wait-timeout=55s]
+                command: [etcdctl, member, ok-to-stop, --self, --wait, --wait-timeout=15s]
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

@@ -1,6 +1,6 @@
 //! Clients with expensive reads, slow or silent watches, or leaks.
 
-use super::{Findings, warning};
+use super::{Findings, Rule, host, network, resources, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::REVISION;
 use crate::render::{count, size, time};
@@ -33,17 +33,18 @@ pub(super) fn origin(key: &str, address: &str) -> String {
     part("at", key) + &part("from", address)
 }
 
-/// Ranges that can use up a member's memory, CPU or network. A slow disk also makes etcd's ranges slow, so their time
-/// counts here only at a member that lacks CPU.
-pub(super) fn large_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    ranges(cluster, |member| super::host::starvation(member).is_some())
+/// A client can use up what a member then lacks. Without such a lack, its load explains no fault.
+pub(super) fn exhausting(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let lacks: [Rule; 4] = [resources::memory, host::cpu, network::slow_links, network::packet_loss];
+    let mut found = lacks.iter().flat_map(|rule| rule(cluster, earlier));
+    if found.any(|finding| finding.id != "cpu-throttled") {
+        [expensive_ranges(cluster, earlier), leaks(cluster, earlier)].concat()
+    } else {
+        Vec::new()
+    }
 }
 
 pub(super) fn expensive_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    ranges(cluster, |_| true)
-}
-
-fn ranges(cluster: &Cluster<'_>, counts_time: fn(&Member<'_>) -> bool) -> Vec<Finding> {
     let recorded = |member: &Member<'_>| {
         let reads: Vec<_> = member
             .report()?
@@ -80,8 +81,7 @@ fn ranges(cluster: &Cluster<'_>, counts_time: fn(&Member<'_>) -> bool) -> Vec<Fi
             size(bytes),
             time(SLOW_RANGE_SECONDS)
         );
-        (slow >= MIN_LARGE_READS as f64 && counts_time(member) || bytes / ranges >= LARGE_READ_BYTES)
-            .then_some(evidence)
+        (slow >= MIN_LARGE_READS as f64 || bytes / ranges >= LARGE_READ_BYTES).then_some(evidence)
     };
     let describe = |member: &Member<'_>| {
         let find = match member.report() {

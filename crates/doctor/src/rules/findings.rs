@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use crate::Finding;
 use crate::cluster::Member;
 
-/// Each of these takes its member out of service, so scripts and operators need it by name.
-const NEVER_MERGED: [&str; 7] = [
+/// Each of these is about its member alone, so scripts and operators need it by name.
+const NEVER_MERGED: [&str; 10] = [
     "member-down",
     "member-in-other-cluster",
     "member-partitioned",
+    "member-waiting",
     "member-quarantined",
     "members-differ",
+    "servers-share-id",
     "corrupt",
     "hung-disk",
+    "unequal-flags",
 ];
-const UNITS: [&str; 9] = ["ms", "s", "min", "h", "days", "B", "kB", "MB", "GB"];
 const NO_CAUSE: &str = "No rule knows the cause, so";
 
 #[derive(Default)]
@@ -47,8 +49,8 @@ impl Findings {
         }
     }
 
-    /// Adds a rule's findings, except those that an earlier rule has made. Those that differ only in their member and
-    /// their figures become one.
+    /// Adds a rule's findings, except those that an earlier rule has made. Those that give several members the same
+    /// advice become one.
     pub fn add(&mut self, mut found: Vec<Finding>) {
         found.retain(|finding| !self.subjects.contains(&(finding.id, finding.member.clone())));
         let mut groups: Vec<Vec<Finding>> = Vec::new();
@@ -69,27 +71,25 @@ pub(super) fn is_unexplained(finding: &Finding) -> bool {
 
 fn are_alike(a: &Finding, b: &Finding) -> bool {
     let are_about_members = !a.member.is_empty() && !b.member.is_empty() && a.member != b.member;
-    are_about_members
-        && !NEVER_MERGED.contains(&a.id)
-        && (a.id, a.severity, &a.advice) == (b.id, b.severity, &b.advice)
-        && words(&a.evidence).eq(words(&b.evidence))
+    are_about_members && !NEVER_MERGED.contains(&a.id) && (a.id, a.severity, &a.advice) == (b.id, b.severity, &b.advice)
 }
 
-/// The words of a text, without its figures.
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    let all = text.split(' ').map(|word| word.trim_end_matches([',', '.', ')']));
-    all.filter(|word| !word.contains(|c: char| c.is_ascii_digit()) && !UNITS.contains(word))
-}
-
+/// Keeps each member's evidence, once for all that have the same.
 fn merge(mut group: Vec<Finding>) -> Finding {
-    let first = group.remove(0);
-    if group.is_empty() {
-        return first;
+    if group.len() == 1 {
+        return group.remove(0);
     }
-    let others: Vec<&str> = group.iter().map(|finding| &*finding.member).collect();
+    let mut members_by_evidence: Vec<(&str, Vec<&str>)> = Vec::new();
+    for finding in &group {
+        match members_by_evidence.iter_mut().find(|(evidence, _)| *evidence == finding.evidence) {
+            Some((_, members)) => members.push(&finding.member),
+            None => members_by_evidence.push((&finding.evidence, vec![&finding.member])),
+        }
+    }
+    let describe = |(evidence, members): &(&str, Vec<&str>)| format!("On {}: {evidence}", members.join(", "));
     Finding {
         member: String::new(),
-        evidence: format!("On {}: {} Likewise on {}.", first.member, first.evidence, others.join(", ")),
-        ..first
+        evidence: members_by_evidence.iter().map(describe).collect::<Vec<_>>().join(" "),
+        ..group.remove(0)
     }
 }

@@ -139,34 +139,31 @@ fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
     current.or_else(recorded).or_else(|| scraped(None, "since it started"))
 }
 
-pub(super) fn throttled(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+pub(super) fn cpu(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let (mut throttled, mut total) = (0.0, 0.0);
         for interval in member.intervals(10) {
             throttled += interval.throttled_ms as f64 / 1e3;
             total += interval.duration_ms as f64 / 1e3;
         }
-        let evidence = format!(
-            "Its cgroup's CPU limit throttled it for {} in the last {}.",
-            time(throttled),
-            time(total)
-        );
-        let advice = "Raise or remove the limit: resources.limits.cpu, or `systemctl set-property etcd CPUQuota=`.";
-        (throttled > (THROTTLED_SHARE * total).max(0.5)).then(|| warning("cpu-throttled", member, &evidence, advice))
+        if throttled > (THROTTLED_SHARE * total).max(0.5) {
+            let evidence = format!(
+                "Its cgroup's CPU limit throttled it for {} in the last {}.",
+                time(throttled),
+                time(total)
+            );
+            let advice = "Raise or remove the limit: resources.limits.cpu, or `systemctl set-property etcd CPUQuota=`.";
+            return Some(warning("cpu-throttled", member, &evidence, advice));
+        }
+        let advice = "Look for other load, steal time, swapping and CPU limits on its host, starting with `vmstat 1`.";
+        Some(warning(
+            "cpu-starved",
+            member,
+            &late_wakeups(member).or_else(|| late_responses(member))?,
+            advice,
+        ))
     };
     cluster.responding().filter_map(describe).collect()
-}
-
-pub(super) fn starved(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
-    let advice = "Look for other load, steal time, swapping and CPU limits on its host, starting with `vmstat 1`.";
-    let members = cluster.responding().filter(|member| !earlier.is_about(&["cpu-throttled"], member));
-    members
-        .filter_map(|member| Some(warning("cpu-starved", member, &starvation(member)?, advice)))
-        .collect()
-}
-
-pub(super) fn starvation(member: &Member<'_>) -> Option<String> {
-    late_wakeups(member).or_else(|| late_responses(member))
 }
 
 fn late_wakeups(member: &Member<'_>) -> Option<String> {

@@ -234,6 +234,9 @@ pub(super) fn shared_ids(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 }
 
 pub(super) fn waiting_learners(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    if earlier.has(&NO_QUORUM) {
+        return Vec::new();
+    }
     let describe = |member: &Member<'_>| {
         let keeps_up = member.state == State::Responding && !earlier.is_about(&["lagging-follower"], member);
         let advice = format!(

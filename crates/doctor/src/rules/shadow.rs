@@ -31,6 +31,17 @@ fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
         report("shadow-failed", Severity::Warning, &format!("{evidence} {UNAFFECTED}"), &advice)
     };
     if matches!(shadow.state, State::Down | State::Stray | State::Partitioned) {
+        let transfers = format!("etcd_network_snapshot_send_inflights_total To={}", shadow.id);
+        if cluster.responding().any(|voter| voter.always(&transfers, |count| count > 0.0)) {
+            let evidence = "This shadow has stopped responding in the middle of a snapshot. Until that transfer ends, the \
+                            sender's database grows towards its quota, and a defragmentation would freeze it.";
+            return report(
+                "shadow-failed",
+                Severity::Critical,
+                evidence,
+                &format!("If that lasts for a minute, run {remove}."),
+            );
+        }
         return failed("The leader does not hear from this shadow.");
     }
     if shadow.scrapes().is_empty() {
@@ -64,7 +75,7 @@ fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
         let evidence = format!("In {}, the voters differed from each other. {tally}", count(disputed, "comparison"));
         let advice = "Search the shadow's log for \"voter-hashes\", and follow the CORRUPT runbook. Afterwards, restart the \
                       shadow to reset its counts.";
-        report("shadow-differs", Severity::Warning, &evidence, advice)
+        report("voters-differ", Severity::Warning, &evidence, advice)
     } else if is_quarantined("quorate_quarantined") {
         failed(&format!("The shadow's own files are corrupt. {tally}"))
     } else if lag.is_none_or(|lag| lag > super::fitness::MAX_STANDBY_LAG_SECONDS) && cluster.serves_reads() {

@@ -388,16 +388,34 @@ fn certificate_findings_scale_with_the_lifetime() {
 }
 
 #[test]
-fn findings_that_differ_only_in_their_figures_become_one() {
+fn findings_with_the_same_advice_become_one() {
     let mut evidence = healthy();
-    for (probe, seconds) in evidence.probes.iter_mut().zip([1, 2, 30]) {
+    for (probe, seconds) in evidence.probes.iter_mut().zip([1, 30, 1]) {
         probe.reads.iter_mut().for_each(|read| read.took_us = seconds * 1_000_000);
     }
     assert_eq!(found(&evidence), ["requests-slow "]);
     let diagnosis = diagnose(&evidence);
     assert_eq!(
         diagnosis.findings[0].evidence,
-        "On m1: The fastest linearizable read took 1.0 s. Likewise on m2, m3."
+        "On m1, m3: The fastest linearizable read took 1.0 s. On m2: The fastest linearizable read took 30 s."
     );
     assert!(diagnosis.summary.starts_with("Requests are slow at m1, m2, m3."));
+}
+
+#[test]
+fn large_reads_come_first_only_if_a_member_lacks_something() {
+    let mut evidence = healthy();
+    report(&mut evidence, 1).large_reads = vec![Default::default(); 3];
+    report(&mut evidence, 3).links = vec![Link {
+        to: "2".to_owned(),
+        error: "i/o timeout".to_owned(),
+        ..Link::default()
+    }];
+    assert_eq!(found(&evidence), ["one-way-link m2", "expensive-ranges m1"]);
+    set(&mut evidence, 1, "quorate_memory_limit_bytes", [1e9; 2]);
+    set(&mut evidence, 1, "quorate_memory_anonymous_bytes", [9e8; 2]);
+    assert_eq!(
+        found(&evidence),
+        ["expensive-ranges m1", "memory-nearly-used m1", "one-way-link m2"]
+    );
 }

@@ -269,7 +269,7 @@ fn latency_is_no_finding_if_the_election_timeout_allows_for_it() {
         with_round_trips(|from, to| if from == 2 || to == 2 { 70 } else { 1 }),
         ["slow-link m2"]
     );
-    assert_eq!(with_round_trips(|_, _| 150).len(), 2);
+    assert_eq!(with_round_trips(|_, _| 150), ["slow-link "]);
 }
 
 #[test]

@@ -183,7 +183,8 @@ fn slow_requests_are_reported_without_a_known_cause() {
         set(&mut evidence, 2, &series, [0.0, count]);
     }
     evidence.probes[2].reads.iter_mut().for_each(|read| read.took_us = 900_000);
-    assert_eq!(found(&evidence), ["requests-slow m2", "requests-slow m3"]);
+    assert_eq!(found(&evidence), ["requests-slow "]);
+    assert!(diagnose(&evidence).summary.starts_with("Requests are slow at m2, m3."));
 }
 
 #[test]

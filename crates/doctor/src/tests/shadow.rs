@@ -34,7 +34,8 @@ fn a_working_trial_is_a_note() {
 
 #[test]
 fn a_fault_of_the_shadow_is_not_one_of_the_cluster() {
-    let faults: [(fn(&mut Evidence), &str); 5] = [
+    type Fault = fn(&mut Evidence);
+    let faults: [(Fault, &str); 5] = [
         (|evidence| kill(evidence, 4), "shadow-failed"),
         (
             |evidence| set(evidence, 4, "quorate_replication_lag_seconds", [45.0; 2]),
@@ -46,7 +47,7 @@ fn a_fault_of_the_shadow_is_not_one_of_the_cluster() {
         ),
         (
             |evidence| set(evidence, 4, "quorate_shadow_comparisons_total{result=\"disputed\"}", [1.0; 2]),
-            "shadow-differs",
+            "voters-differ",
         ),
         (
             |evidence| {
@@ -62,4 +63,16 @@ fn a_fault_of_the_shadow_is_not_one_of_the_cluster() {
         assert_eq!(found(&evidence), [format!("{id} shadow")]);
         assert_eq!(diagnose(&evidence).summary, diagnose(&healthy()).summary);
     }
+}
+
+#[test]
+fn a_shadow_that_hangs_in_a_snapshot_is_critical() {
+    let mut evidence = with_shadow();
+    kill(&mut evidence, 4);
+    set(&mut evidence, 1, "etcd_network_snapshot_send_inflights_total{To=\"4\"}", [1.0; 2]);
+    let finding = diagnose(&evidence).findings.remove(0);
+    assert!(
+        finding.severity == Severity::Critical && finding.advice.contains("member remove 4"),
+        "{finding:?}"
+    );
 }

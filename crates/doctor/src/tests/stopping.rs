@@ -3,6 +3,22 @@
 use super::*;
 use crate::stopping::{Refusal, check};
 
+/// Three members that are all connected to each other.
+fn healthy() -> Evidence {
+    let mut evidence = super::healthy();
+    for id in 1..=3 {
+        for other in (1..=3).filter(|other| *other != id) {
+            set(
+                &mut evidence,
+                id,
+                &format!("etcd_network_active_peers{{Remote=\"{other}\"}}"),
+                [1.0; 2],
+            );
+        }
+    }
+    evidence
+}
+
 fn verdict(evidence: &Evidence, names: &[&str]) -> Result<String, Refusal> {
     check(evidence, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
 }
@@ -58,14 +74,24 @@ fn a_large_etcd_needs_no_hash() {
     for id in 1..=3 {
         evidence.probes[id - 1].report = None;
         set(&mut evidence, id, metrics::IN_USE_BYTES, [5e8; 2]);
-        for other in 1..=3 {
-            set(
-                &mut evidence,
-                id,
-                &format!("etcd_network_active_peers{{Remote=\"{other}\"}}"),
-                [1.0; 2],
-            );
-        }
     }
     assert!(verdict(&evidence, &["m1"]).unwrap().ends_with("their hashes could not be compared"));
+}
+
+#[test]
+fn older_etcd_proves_its_links_by_their_heartbeats() {
+    let with_heartbeats = |count: f64| {
+        let mut evidence = healthy();
+        evidence.probes[1].report = None;
+        evidence.probes[1].scrapes[1].at_ms = 5300;
+        set(&mut evidence, 2, "etcd_server_version{server_version=\"3.6.8\"}", [1.0; 2]);
+        set(
+            &mut evidence,
+            2,
+            "etcd_network_peer_received_bytes_total{From=\"0\"}",
+            [0.0, 20.0 * count],
+        );
+        ["m1", "m3"].map(|name| verdict(&evidence, &[name]).is_ok())
+    };
+    assert_eq!([12.0, 8.0].map(with_heartbeats), [[true, true], [false, true]]);
 }

@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use super::members::{Candidate, Connection, Members, NO_RESPONSE, or_by_http};
 use super::responders::{self, Responders};
 use super::{peer_ports, verify};
+use crate::exit::Exit;
 
 /// The time between the two scrapes, whose difference shows the current activity.
 pub const WINDOW: Duration = Duration::from_secs(2);
@@ -48,6 +49,26 @@ pub async fn examine(members: &Members, window: Duration) -> Evidence {
     } else {
         evidence
     }
+}
+
+/// As [`examine`], and again with longer timeouts if a member or the login is only slow.
+///
+/// # Errors
+/// A member has rejected the password.
+pub async fn examine_patiently(members: &mut Members, window: Duration) -> Result<Evidence, Exit> {
+    let mut evidence = examine(members, window).await;
+    // Without a quorum, no timeout is long enough for a login.
+    let has_quorum = evidence
+        .probes
+        .iter()
+        .flat_map(|probe| &probe.reads)
+        .any(|read| read.error.is_empty());
+    let is_slow = evidence.probes.iter().any(is_overloaded) || has_quorum && members.has_login_timed_out();
+    if is_slow && members.become_patient() {
+        evidence = examine(members, window).await;
+    }
+    members.check_login()?;
+    Ok(evidence)
 }
 
 async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell<bool>) -> Evidence {
@@ -117,7 +138,7 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
 }
 
 /// Whether it responds to trivial requests, but too slowly for the metrics, which would show why.
-pub fn is_overloaded(probe: &Probe) -> bool {
+fn is_overloaded(probe: &Probe) -> bool {
     !probe.response_times_us.is_empty() && probe.errors.get("/metrics").is_some_and(|error| error == NO_RESPONSE)
 }
 

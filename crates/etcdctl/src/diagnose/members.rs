@@ -34,6 +34,7 @@ pub const NO_RESPONSE: &str = "no response in time";
 pub struct Members {
     settings: Settings,
     timeout: Duration,
+    is_patient: bool,
     connections: RefCell<HashMap<String, Rc<Connection>>>,
     /// The client that has logged in, or the login error.
     login: RefCell<Option<Result<Client, Status>>>,
@@ -185,6 +186,7 @@ impl Members {
         let is_set = context.flags.given("command-timeout") && !settings.command_timeout.is_zero();
         Ok(Members {
             timeout: if is_set { settings.command_timeout } else { TIMEOUT },
+            is_patient: false,
             settings,
             connections: RefCell::default(),
             login: RefCell::default(),
@@ -194,14 +196,18 @@ impl Members {
         })
     }
 
-    /// The same members, for a second examination with four times the timeout.
-    pub fn patient(self) -> Members {
-        Members {
-            timeout: 4 * self.timeout,
-            connections: RefCell::default(),
-            login: RefCell::default(),
-            ..self
+    /// Takes four times the timeout from now on. Returns false if it has already.
+    pub fn become_patient(&mut self) -> bool {
+        if std::mem::replace(&mut self.is_patient, true) {
+            return false;
         }
+        self.timeout *= 4;
+        (self.connections, self.login) = Default::default();
+        true
+    }
+
+    pub fn has_login_timed_out(&self) -> bool {
+        matches!(&*self.login.borrow(), Some(Err(error)) if error.code == Code::DeadlineExceeded)
     }
 
     pub fn timeout(&self) -> Duration {
@@ -380,6 +386,10 @@ impl Members {
         };
         let (_, list) = lists.swap_remove(best);
         self.known.replace(list.members.clone());
+        // A learner serves no login, but it has named the voters.
+        if matches!(&*self.login.borrow(), Some(Err(error)) if error.is(Error::NotSupportedForLearner)) {
+            join_all(self.connections().iter().map(|connection| self.log_in(&connection.client))).await;
+        }
         list
     }
 

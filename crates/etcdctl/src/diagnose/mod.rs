@@ -61,12 +61,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
         Some(path) => read_bundle(Path::new(path))?,
         None => {
             let mut members = Members::new(&context, settings)?;
-            let mut evidence = examine::examine(&members, examine::WINDOW).await;
-            if evidence.probes.iter().any(examine::is_overloaded) {
-                members = members.patient();
-                evidence = examine::examine(&members, examine::WINDOW).await;
-            }
-            members.check_login()?;
+            let mut evidence = examine::examine_patiently(&mut members, examine::WINDOW).await?;
             if doctor::diagnose(&evidence).needs_traffic() {
                 examine::add_traffic(&members, &mut evidence).await;
             }

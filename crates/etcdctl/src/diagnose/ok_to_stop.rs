@@ -33,9 +33,9 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
     if includes_self && settings.endpoints.len() != 1 {
         return Err(Exit::arguments("--self needs exactly one endpoint"));
     }
-    let members = Members::new(&context, settings)?;
+    let mut members = Members::new(&context, settings)?;
     let (started, mut reported) = (Instant::now(), String::new());
-    let mut evidence = examine_with_current_list(&members).await?;
+    let mut evidence = examine_with_current_list(&mut members).await?;
     if includes_self {
         names.push(own_name(&evidence)?);
     }
@@ -61,14 +61,13 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
             reported = reason;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-        evidence = examine_with_current_list(&members).await?;
+        evidence = examine_with_current_list(&mut members).await?;
     }
 }
 
 /// The examination takes the member list from any endpoint, and one that is cut off may have missed a change.
-async fn examine_with_current_list(members: &Members) -> Result<Evidence, Exit> {
-    let mut evidence = examine::examine(members, examine::WINDOW).await;
-    members.check_login()?;
+async fn examine_with_current_list(members: &mut Members) -> Result<Evidence, Exit> {
+    let mut evidence = examine::examine_patiently(members, stopping::WINDOW).await?;
     if !evidence.hash_error.is_empty() {
         members.hashes.take();
     }

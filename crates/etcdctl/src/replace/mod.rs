@@ -145,6 +145,18 @@ impl Replacement {
                 display_name(learner)
             )));
         }
+        // A shadow has a name, but no client URL. It could leave no place for the new member once the old one is gone.
+        let is_shadow =
+            |member: &&Member| member.is_learner && !member.name.is_empty() && member.client_ur_ls.is_empty();
+        if let Some(shadow) = members.iter().find(is_shadow)
+            && new.is_none()
+        {
+            return Err(refuse(format!(
+                "the shadow {} holds a learner place: remove it first (etcdctl member remove {}). Nothing was changed",
+                display_name(shadow),
+                member_id(shadow.id)
+            )));
+        }
         if self.is_dry_run {
             print_line(&checks::plan(old, new, shares_address.is_some(), name, &self.urls));
             return Ok(());

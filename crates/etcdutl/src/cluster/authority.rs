@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData as _, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod,
+    KeyPair, KeyUsagePurpose, PublicKeyData as _, SerialNumber, SigningKey as _,
 };
 use x509::{Authorities, Certificate, Purpose, pem};
+use x509_parser::prelude::{ParsedExtension, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(86_400);
 pub const CA_DAYS: u64 = 3650;
@@ -67,7 +68,12 @@ pub struct Authority {
     pub pem: String,
     pub expiry: i64,
     trusted: Authorities,
-    issuer: Issuer<'static, KeyPair>,
+    /// Its subject, in DER.
+    name: Vec<u8>,
+    key_id: Option<Vec<u8>>,
+    key: KeyPair,
+    /// Its file has a self-signed certificate, without which OpenSSL accepts no chain.
+    pub has_root: bool,
 }
 
 pub fn unix_now() -> i64 {
@@ -90,9 +96,8 @@ pub fn read_key(file: &[u8]) -> Result<KeyPair, String> {
     let block = pem_blocks(file).into_iter().find(|block| block.label.ends_with("PRIVATE KEY"));
     match block.ok_or("the file has no private key in PEM")? {
         block if block.is_encrypted() => Err("the key is encrypted; decrypt a copy with openssl pkey".to_owned()),
-        block => {
-            KeyPair::try_from(block.content).map_err(|_| "the key is not a valid RSA, ECDSA or Ed25519 key".to_owned())
-        }
+        block => KeyPair::try_from(block.content)
+            .map_err(|_| "the key is not ECDSA, Ed25519, or RSA with at least 2048 bits".to_owned()),
     }
 }
 
@@ -106,6 +111,29 @@ pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, Str
         return Err("the file has no certificate in PEM".to_owned());
     }
     Ok(certificates)
+}
+
+fn to_pem(der: &[u8]) -> String {
+    let lines = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
+    ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", der), lines)
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    x509_parser::parse_x509_certificate(der)
+        .map(|(_, parsed)| parsed)
+        .map_err(|error| error.to_string())
+}
+
+/// The encoded elements of a DER sequence.
+fn read_sequence(der: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    yasna::parse_der(der, |reader| reader.collect_sequence_of(|element| element.read_der()))
+        .map_err(|error| error.to_string())
+}
+
+fn write_sequence(elements: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|sequence| elements.iter().for_each(|it| sequence.next().write_der(it)))
+    })
 }
 
 fn parameters(common_name: &str, sans: &[String], expiry: i64) -> Result<CertificateParams, String> {
@@ -146,22 +174,47 @@ impl Authority {
         let (own, der) = own
             .max_by_key(|(own, _)| own.expiry())
             .ok_or("no certificate in the file matches the key")?;
-        let encode = |(_, der): &(Certificate, Vec<u8>)| {
-            let lines = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
-            ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", &**der), lines)
-        };
-        let mut trusted = Authorities::default();
-        trusted.add_readable(encode(&(own.clone(), der.clone())).as_bytes());
+        let parsed = parse(der)?;
+        let key_id = parsed.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        });
+        let is_root = |der: &[u8]| parse(der).is_ok_and(|it| it.issuer().as_raw() == it.subject().as_raw());
         Ok(Authority {
-            pem: certificates.iter().map(encode).collect(),
+            pem: certificates.iter().map(|(_, der)| to_pem(der)).collect(),
             expiry: own.expiry(),
-            trusted,
-            issuer: Issuer::from_ca_cert_der(&der.as_slice().into(), key).map_err(|error| error.to_string())?,
+            trusted: Authorities::read(to_pem(der).as_bytes()).map_err(|error| error.to_string())?,
+            name: own.subject().to_vec(),
+            key_id,
+            key,
+            has_root: certificates.iter().any(|(_, der)| is_root(der)),
         })
     }
 
     pub fn key(&self) -> &KeyPair {
-        self.issuer.key()
+        &self.key
+    }
+
+    /// A certificate in DER. Its issuer must equal this CA's subject byte for byte, but rcgen cannot write a name that
+    /// repeats an attribute, as `DC=example,DC=com` does. So rcgen makes a draft, whose issuer is then replaced.
+    fn sign(&self, mut parameters: CertificateParams, key: &KeyPair) -> Result<Vec<u8>, String> {
+        /// After the version, the serial number and the algorithm.
+        const ISSUER: usize = 3;
+        let mut own = CertificateParams::default();
+        if let Some(id) = &self.key_id {
+            own.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
+            parameters.use_authority_key_identifier_extension = true;
+        }
+        let draft = parameters
+            .signed_by(key, &Issuer::new(own, &self.key))
+            .map_err(|error| error.to_string())?;
+        let mut parts = read_sequence(draft.der())?;
+        let mut fields = read_sequence(&parts[0])?;
+        fields[ISSUER].clone_from(&self.name);
+        parts[0] = write_sequence(&fields);
+        let signature = self.key.sign(&parts[0]).map_err(|error| error.to_string())?;
+        parts[2] = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, 8 * signature.len()));
+        Ok(write_sequence(&parts))
     }
 
     /// Whether this CA has signed the certificate, even if that has expired since.
@@ -177,7 +230,6 @@ impl Authority {
         }
         let mut parameters = parameters(&subject.common_name, &subject.sans, days_from_now(days).min(self.expiry))?;
         parameters.is_ca = IsCa::ExplicitNoCa;
-        parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // A member presents its server certificates as a client too: to peers, and in etcd from the JSON gateway.
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -186,12 +238,12 @@ impl Authority {
             parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             purposes.push(Purpose::Server);
         }
-        let signed = parameters.signed_by(key, &self.issuer).map_err(|error| error.to_string())?;
-        let leaf = [Certificate::read(signed.der()).map_err(|error| error.to_string())?];
+        let signed = self.sign(parameters, key)?;
+        let leaf = [Certificate::read(&signed).map_err(|error| error.to_string())?];
         for purpose in purposes {
             x509::verify(&leaf, &self.trusted, purpose, None, unix_now())
                 .map_err(|error| format!("a member would reject a certificate from this CA: {error}"))?;
         }
-        Ok(signed.pem())
+        Ok(to_pem(&signed))
     }
 }

@@ -146,6 +146,11 @@ pub fn check_name(argument: &str, name: &str) -> Result<(), Failure> {
     Err(invalid(argument, &rule))
 }
 
+/// A user's name can also be like `me@example.com` or `system:node`.
+pub fn check_client_name(name: &str) -> Result<(), Failure> {
+    check_name(name, &name.replace(['@', ':'], "-"))
+}
+
 /// An IP address or a DNS name, in its canonical form.
 fn parse_address(argument: &str, text: &str) -> Result<String, Failure> {
     let unbracketed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);

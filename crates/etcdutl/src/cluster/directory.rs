@@ -15,6 +15,7 @@ use super::settings;
 use crate::Failure;
 
 const DESCRIPTION: &str = "cluster.json";
+const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Far more than a CA bundle, and far less than a snapshot that was named by mistake.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
@@ -137,7 +138,7 @@ impl Directory {
         }
         let description: Description = serde_json::from_slice(&content).map_err(|error| malformed(&file, error))?;
         for name in description.names() {
-            super::description::check_name(name, name).map_err(|failure| malformed(&file, failure))?;
+            super::description::check_client_name(name).map_err(|failure| malformed(&file, failure))?;
         }
         Ok(Directory::new(path, description, Some(lock)))
     }
@@ -165,6 +166,10 @@ impl Directory {
                 };
                 let key = KeyPair::generate().map_err(|error| Failure::new(error.to_string()))?;
                 ca.issue(&subject, &key, 1).map_err(of_flag)?;
+                if role == Role::Client && !ca.has_root {
+                    let warning = "--ca-cert is an intermediate CA, so clients that use OpenSSL also need its root in their CA file";
+                    self.warnings.push(warning.to_owned());
+                }
                 ca
             }
             // The name is unique, so that a client with several clusters' CAs picks the right one.
@@ -174,10 +179,6 @@ impl Directory {
                     .map_err(Failure::new)?
             }
         };
-        if self.new_cas.values().any(|other| other.pem == ca.pem) {
-            self.warnings
-                .push("both ports have the same CA, so every client certificate passes as a member's".to_owned());
-        }
         self.new_cas.insert(stem, ca);
         Ok(())
     }
@@ -209,17 +210,31 @@ impl Directory {
         generations.into_iter().map(|generation| ca_stem(role, generation)).collect()
     }
 
+    /// A CA's file.
+    fn certificates(&self, stem: &str) -> Result<String, Failure> {
+        if let Some(ca) = self.new_cas.get(stem) {
+            return Ok(ca.pem.clone());
+        }
+        let path = self.path.join(format!("{stem}.pem"));
+        let content = read(&path)?;
+        authority::read_certificates(&content).map_err(|reason| malformed(&path, reason))?;
+        Ok(String::from_utf8_lossy(&content).into_owned())
+    }
+
     fn bundle(&self, role: Role) -> Result<String, Failure> {
-        let text = |stem: String| match self.new_cas.get(&stem) {
-            Some(ca) => Ok(ca.pem.clone()),
-            None => {
-                let path = self.path.join(format!("{stem}.pem"));
-                let content = read(&path)?;
-                authority::read_certificates(&content).map_err(|reason| malformed(&path, reason))?;
-                Ok(String::from_utf8_lossy(&content).into_owned())
-            }
-        };
-        self.trusted(role).into_iter().map(text).collect()
+        self.trusted(role).iter().map(|stem| self.certificates(stem)).collect()
+    }
+
+    /// Two intermediate CAs are no separation either, if both files include their root.
+    fn warn_of_shared_ca(&mut self) -> Result<(), Failure> {
+        let newest = |role| self.certificates(&ca_stem(role, self.description.generations(role).newest));
+        let [client, peer] =
+            [newest(Role::Client)?, newest(Role::Peer)?].map(|text| x509::pem::blocks(text.as_bytes()));
+        if client.iter().any(|certificate| peer.contains(certificate)) {
+            let warning = "both ports trust the same CA, so every client certificate passes as a member's";
+            self.warnings.push(warning.to_owned());
+        }
+        Ok(())
     }
 
     fn leaves(&self) -> Vec<Leaf> {
@@ -240,7 +255,7 @@ impl Directory {
                 },
             }
         };
-        let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let local = LOCAL_NAMES.map(str::to_owned);
         let mut leaves = Vec::new();
         for host in &self.description.hosts {
             leaves.push(of_host(
@@ -284,6 +299,9 @@ impl Directory {
 
     /// Brings all files in line with the description, and renews the certificates of the chosen hosts and clients.
     pub fn write(&mut self, renews: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        if !self.new_cas.is_empty() {
+            self.warn_of_shared_ca()?;
+        }
         let mut files = Vec::new();
         let mut add = |name: String, content: String, kind| {
             let path = self.path.join(name);
@@ -340,7 +358,7 @@ impl Directory {
             None => read_ca(&ca_file, &self.path.join(format!("{stem}-key.pem")))?,
         };
         let mut files = Vec::new();
-        for leaf in self.leaves().into_iter().filter(|leaf| leaf.role == role) {
+        for mut leaf in self.leaves().into_iter().filter(|leaf| leaf.role == role) {
             let [path, key_path] = [".pem", "-key.pem"].map(|end| self.path.join(format!("{}{end}", leaf.stem)));
             let key = match read_if_present(&key_path)? {
                 Some(content) => authority::read_key(&content).map_err(|reason| malformed(&key_path, reason))?,
@@ -356,7 +374,16 @@ impl Directory {
                 ca.has_signed(certificate) && certificate.key_bits() == key.public_key_raw()
             };
             if renews(&leaf.owner) || !present.is_some_and(|certificates| fits(&certificates[0])) {
-                let content = ca.issue(&leaf.subject, &key, self.description.days).map_err(|reason| {
+                let mut issued = ca.issue(&leaf.subject, &key, self.description.days);
+                // A CA with name constraints can sign only the host's own names. The first of them is its address.
+                if issued.is_err() && !leaf.subject.sans.is_empty() {
+                    let address = leaf.subject.sans[0].clone();
+                    leaf.subject.sans.retain(|san| *san == address || !LOCAL_NAMES.contains(&&**san));
+                    issued = ca.issue(&leaf.subject, &key, self.description.days);
+                    self.warnings
+                        .push(format!("the CA's name constraints keep localhost out of {}.pem", leaf.stem));
+                }
+                let content = issued.map_err(|reason| {
                     Failure::new(format!("the {} CA cannot sign {}.pem: {reason}", role.name(), leaf.stem))
                 })?;
                 files.push(Pending {

@@ -54,6 +54,11 @@ if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $se
   exit
 fi
 
+# A member can also be configured by a drop-in or a YAML file.
+! systemctl is-active --quiet etcd || fail "another member runs on this host. If it is obsolete, stop it, and move its files away."
+for file in *.pem; do
+  [ ! -e "/etc/etcd/$file" ] || cmp -s "$file" "/etc/etcd/$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
+done
 data=$(value ETCD_DATA_DIR etcd.conf)
 [ ! -e "$data/member" ] || fail "$data holds another member's data. If it is obsolete, stop the service, and move that directory away."
 
@@ -80,5 +85,5 @@ if [ $# != 0 ]; then
 fi
 systemctl enable --quiet etcd
 # A member is ready only once its cluster has a quorum.
-systemctl restart --no-block etcd
+systemctl start --no-block etcd
 echo "Started $name. It serves clients once most members run. Its log: journalctl -u etcd"

@@ -26,11 +26,7 @@ fn copy(directory: &Directory, host: &Host) -> String {
 }
 
 fn install(host: &Host) -> String {
-    format!(
-        "     ssh -t {} 'sudo sh {name}/install.sh && rm -r {name}'\n",
-        host.address,
-        name = host.name
-    )
+    format!("     ssh -t {} sudo sh {}/install.sh\n", host.address, host.name)
 }
 
 fn copy_and_install<'h>(directory: &Directory, hosts: impl IntoIterator<Item = &'h Host>) -> String {

@@ -105,6 +105,7 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
         Command {
             flags: &[
                 DIR,
+SAN,
                 Flag::new("days", Kind::Uint, "0", "Lifetime of these and all later certificates, in days; 0 keeps it"),
             ],
             run: Some(run_renew),
@@ -292,7 +293,7 @@ fn run_remove_host(arguments: &[OsString], flags: &Values) -> Result<String, Fai
 
 fn run_add_client(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let name = texts(arguments).remove(0);
-    description::check_name(&name, &name)?;
+    description::check_client_name(&name)?;
     let mut directory = open(flags)?;
     let clients = &mut directory.description.clients;
     let client = Client {
@@ -346,6 +347,8 @@ fn run_renew(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
     if let Some(unknown) = names.iter().find(|name| cluster.names().all(|known| known != *name)) {
         return Err(Failure::arguments(format!("there is no host or client {}", quote(unknown))));
     }
+    let shared = description::assign_sans(&mut cluster.hosts, flags.list("san"))?;
+    cluster.sans.extend(shared);
     if flags.uint("days") != 0 {
         cluster.days = days(flags)?;
     }

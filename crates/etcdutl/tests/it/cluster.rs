@@ -199,7 +199,7 @@ fn existing_cas_sign_in_each_key_format() {
     ] {
         let workspace = Workspace::new();
         workspace.openssl(generate);
-        workspace.openssl("req -x509 -key key -subj /C=DE/O=Example/CN=own -days 30 -out cert");
+        workspace.openssl("req -x509 -key key -subj /DC=com/DC=example/O=a+OU=b/CN=own -days 30 -out cert");
         // As a Windows editor saves it, with the key in the same file.
         let both = ["cert", "key"]
             .map(|name| fs::read_to_string(workspace.path(name)).unwrap())
@@ -212,7 +212,7 @@ fn existing_cas_sign_in_each_key_format() {
                 && !workspace.verifies("cert", "prod/hosts/a/peer.pem")
         );
         assert!(!fs::read_to_string(workspace.path("prod/hosts/a/ca.pem")).unwrap().contains("KEY"));
-        assert!(workspace.changes("add-client app --dir=prod").eq(&["cluster.json"]));
+        assert!(workspace.changes("add-client me@example.com --dir=prod").eq(&["cluster.json"]));
     }
 }
 
@@ -221,7 +221,8 @@ fn a_renewal_changes_only_the_chosen_certificates() {
     let workspace = Workspace::initialized();
     let changed = workspace.changes("renew b admin --dir=prod");
     assert_eq!(changed, ["clients/admin/client.pem", "hosts/b/peer.pem", "hosts/b/server.pem"]);
-    workspace.succeed("renew a --days=10 --dir=prod");
+    workspace.succeed("renew a --days=10 --san=a=new.example.com --dir=prod");
+    assert!(workspace.verifies("prod/hosts/a/ca.pem", "-verify_hostname new.example.com prod/hosts/a/server.pem"));
     let rows: serde_json::Value = serde_json::from_str(&workspace.succeed("expiry -w json --dir=prod")).unwrap();
     let is_short = |row: &&serde_json::Value| row["daysLeft"].as_i64().unwrap() <= 10;
     let short: Vec<_> = rows.as_array().unwrap().iter().filter(is_short).map(|row| &row["file"]).collect();
@@ -280,4 +281,27 @@ fn an_interrupted_command_can_be_repeated() {
     workspace.succeed("rotate-ca switch --dir=prod");
     fs::write(&certificate, before).unwrap();
     assert_eq!(workspace.changes("rotate-ca switch --dir=prod"), ["hosts/c/peer.pem"]);
+}
+
+#[test]
+fn a_ca_for_both_ports_gets_a_warning() {
+    let workspace = Workspace::initialized();
+    let flags = "--peer-ca-cert=prod/ca/client-1.pem --peer-ca-key=prod/ca/client-1-key.pem";
+    assert!(
+        workspace
+            .succeed(&format!("rotate-ca trust --only=peer {flags} --dir=prod"))
+            .contains("the same CA")
+    );
+}
+
+#[test]
+fn a_ca_with_name_constraints_signs_the_names_that_it_may() {
+    let workspace = Workspace::new();
+    workspace.openssl("genpkey -algorithm ed25519 -out key");
+    workspace.openssl(
+        "req -x509 -key key -subj /CN=own -addext nameConstraints=critical,permitted;DNS:example.com -out cert",
+    );
+    workspace.fail_without_writing("init a=a.example.org --ca-cert=cert --ca-key=key --output=prod", "a.example.org");
+    let printed = workspace.succeed("init a=a.example.com --ca-cert=cert --ca-key=key --output=prod");
+    assert!(printed.contains("keep localhost out") && workspace.verifies("cert", "prod/hosts/a/server.pem"));
 }

@@ -39,7 +39,7 @@ func main() {
 	}
 	// The leader's own check can cause scans.
 	run(false, healthy)
-	run(true, killed, frozen, overQuota, diverging, full, tooSmallForSnapshot)
+	run(true, killed, frozen, overQuota, diverging, full, tooSmallForSnapshot, frozenInSnapshot)
 }
 
 func run(checksHashes bool, scenarios ...func(*trial)) {
@@ -61,6 +61,8 @@ func healthy(t *trial) {
 		t.expectDoctor(`NOTE shadow-trial on shadow\s+(\d+) of \d+ comparisons`)
 		t.run(*ours, "etcdctl", "endpoint", "health", "--cluster")
 		t.restartVoter()
+		refusal, _ := t.try(*ours, "etcdctl", "member", "replace", t.voters[1].Name, "--peer-urls=http://"+t.ReserveAddress(), "--dry-run")
+		check(strings.Contains(refusal, "holds a learner place"), "member replace ignores the shadow: %s", refusal)
 
 		t.put("precious/1", "value")
 		revision := must(t.client.Delete(t.context(), "precious/1")).Header.Revision
@@ -164,6 +166,26 @@ func tooSmallForSnapshot(t *trial) {
 		t.restartVoter()
 		// Without a snapshot it knows no members, and so believes none that says it was removed.
 		t.shadow.Stop()
+		t.removeShadow()
+	})
+}
+
+func frozenInSnapshot(t *trial) {
+	t.underLoad("frozen in a snapshot", func() {
+		t.addShadow()
+		isPartial := func(name string) bool {
+			file, err := os.Stat(name)
+			return err == nil && file.Size() > 1<<20
+		}
+		// Waiting between the checks could miss the transfer.
+		for !slices.ContainsFunc(must(filepath.Glob(t.shadow.DataDir+"/member/snap/*")), isPartial) {
+			check(!t.shadow.Exited(), "the shadow has exited")
+		}
+		t.shadow.Freeze()
+		transfers := func() float64 { return t.votersMetric("etcd_network_snapshot_send_inflights_total") }
+		check(transfers() == 1, "the transfer has already ended")
+		await("the transfer ends", func() bool { return transfers() == 0 })
+		t.restartVoter()
 		t.removeShadow()
 	})
 }

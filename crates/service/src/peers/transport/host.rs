@@ -1,10 +1,11 @@
 //! Implements `peer::Host`: passes the peers' messages, failures and snapshots to the member.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::MemberId;
 use api::pb::raftpb::Message;
@@ -16,6 +17,7 @@ use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, Stream
 use telemetry::log;
 use tokio::sync::{Notify, mpsc};
 use world::DynDisk;
+use world::os::kill_timer::KillTimer;
 
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
@@ -116,12 +118,31 @@ impl Host for MemberHost {
     }
 
     fn receive_snapshot<'a>(&'a self, message: &'a Message, image: ImageReader) -> BoxFuture<'a, io::Result<u64>> {
-        Box::pin(self.save_snapshot(Incoming::of(message), image))
+        Box::pin(async move {
+            tokio::select! {
+                saved = self.save_snapshot(Incoming::of(message), image) => saved,
+                Err(error) = die_if_frozen(), if self.node.cluster().is_shadow() => Err(self.give_up(error)),
+            }
+        })
     }
 }
 
 /// The maximum number of received snapshot chunks that wait for the disk.
 const MAX_QUEUED_CHUNKS: usize = 8;
+/// How long a shadow's disk, or its whole process, may stall during a snapshot. etcd has no limit, and reuses no page of
+/// its database meanwhile.
+const SHADOW_STALL_LIMIT: Duration = Duration::from_secs(20);
+
+/// A frozen process cannot close its connection, so the kernel has to end it.
+async fn die_if_frozen() -> io::Result<Infallible> {
+    let message = "this shadow receives a snapshot, and is killed if it freezes meanwhile, to release the sender";
+    log::info(message, &[log::field("limit", SHADOW_STALL_LIMIT)]);
+    let mut timer = KillTimer::new()?;
+    loop {
+        timer.restart(SHADOW_STALL_LIMIT)?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
 
 impl MemberHost {
     /// Writes the received database to the snap directory, and verifies it before Raft sees the message.
@@ -163,12 +184,21 @@ impl MemberHost {
             }
         });
         let mut read_error = None;
+        let stall_limit = if self.node.cluster().is_shadow() {
+            SHADOW_STALL_LIMIT
+        } else {
+            Duration::MAX
+        };
         while let Some(chunk) = image.chunk().await {
             match chunk {
                 Ok(chunk) => {
-                    if sender.send(Some(chunk)).await.is_err() {
+                    match tokio::time::timeout(stall_limit, sender.send(Some(chunk))).await {
+                        Ok(Ok(())) => {}
                         // The writer has failed. Its error is returned below.
-                        break;
+                        Ok(Err(_)) => break,
+                        Err(_) => {
+                            return Err(self.give_up(io::Error::new(io::ErrorKind::TimedOut, "the disk is stalled")));
+                        }
                     }
                 }
                 Err(error) => {
@@ -182,14 +212,20 @@ impl MemberHost {
         }
         drop(sender);
         let written = writing.await.map_err(io::Error::other)?;
-        if let (None, Err(error)) = (&read_error, &written)
-            && self.node.cluster().is_shadow()
-        {
+        match read_error {
+            Some(error) => Err(error),
+            None => written.map_err(|error| self.give_up(error)),
+        }
+    }
+
+    /// Silences a shadow that cannot store a snapshot.
+    fn give_up(&self, error: io::Error) -> io::Error {
+        if self.node.cluster().is_shadow() {
             let message =
                 "this shadow cannot store the leader's snapshot, and ignores the cluster until it is restarted";
-            log::error(message, &[log::error_field(error)]);
+            log::error(message, &[log::error_field(&error)]);
             self.is_silent.store(true, Ordering::Relaxed);
         }
-        read_error.map_or(written, Err)
+        error
     }
 }
