@@ -178,12 +178,12 @@ func frozenInSnapshot(t *trial) {
 			return err == nil && file.Size() > 1<<20
 		}
 		// Waiting between the checks could miss the transfer.
-		for !slices.ContainsFunc(must(filepath.Glob(t.shadow.DataDir+"/member/snap/*")), isPartial) {
+		for !slices.ContainsFunc(must(filepath.Glob(t.shadow.DataDir+"/member/snap/tmp*")), isPartial) {
 			check(!t.shadow.Exited(), "the shadow has exited")
 		}
 		t.shadow.Freeze()
 		transfers := func() float64 { return t.votersMetric("etcd_network_snapshot_send_inflights_total") }
-		check(transfers() == 1, "the transfer has already ended")
+		check(transfers() == 1, "%v transfers are in flight", transfers())
 		await("the transfer ends", func() bool { return transfers() == 0 })
 		t.restartVoter()
 		t.removeShadow()
