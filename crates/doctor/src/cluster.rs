@@ -224,6 +224,11 @@ impl<'e> Member<'e> {
         self.read.is_some_and(|read| read.error.is_empty())
     }
 
+    /// Whether the doctor has given up its own login.
+    pub fn has_slow_login(&self) -> bool {
+        self.probes.iter().any(|probe| probe.errors.contains_key("Authenticate"))
+    }
+
     pub fn read_error(&self) -> Option<&'e str> {
         Some(&*self.read?.error).filter(|error| !error.is_empty())
     }

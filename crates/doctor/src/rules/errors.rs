@@ -160,6 +160,9 @@ fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'
         total += count;
         if method == "Range" {
             count -= own_failures as f64;
+        } else if method == "Authenticate" && member.has_slow_login() {
+            // One for each of its two examinations.
+            count -= 2.0;
         }
         if count > 0.0 && meaning(code, method).is_some() {
             *failed.entry((code, method)).or_default() += count;

@@ -117,6 +117,11 @@ pub(super) fn slowness(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding
         (slow >= MIN_SLOW.max(SLOW_SHARE * times.count())).then_some(evidence)
     };
     let own = |member: &Member<'_>| {
+        if member.has_slow_login() && member.serves_reads() {
+            return Some(
+                "The doctor's login timed out, as with a high --bcrypt-cost. Raise --command-timeout.".to_owned(),
+            );
+        }
         let reads = member
             .probes
             .iter()

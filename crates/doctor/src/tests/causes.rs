@@ -361,6 +361,18 @@ fn calls_of_any_method_are_slow_if_they_queue() {
 }
 
 #[test]
+fn the_doctors_own_login_is_slow_and_not_a_failure() {
+    let mut evidence = healthy();
+    evidence.probes[1]
+        .errors
+        .insert("Authenticate".to_owned(), "no response in time".to_owned());
+    let series =
+        r#"grpc_server_handled_total{grpc_code="Unknown",grpc_method="Authenticate",grpc_service="etcdserverpb.Auth"}"#;
+    set(&mut evidence, 2, series, [5.0, 6.0]);
+    assert_eq!(found(&evidence), ["requests-slow m2"]);
+}
+
+#[test]
 fn one_unknown_voter_of_three_has_no_quorum_elsewhere() {
     let mut evidence = healthy();
     kill(&mut evidence, 2);

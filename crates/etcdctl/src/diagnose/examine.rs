@@ -122,6 +122,9 @@ async fn examine_once(members: &Members, window: Duration, is_interrupted: &Cell
         if let Ok(connection) = &endpoint.connection {
             verify::read_by_http(connection, &mut probe).await;
         }
+        if members.has_login_timed_out() {
+            probe.errors.insert("Authenticate".to_owned(), NO_RESPONSE.to_owned());
+        }
         probe.attribute();
         probe
     };
