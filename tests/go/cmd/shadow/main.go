@@ -214,7 +214,8 @@ func measure(t *trial) {
 	for range *latency {
 		for n := range 2 {
 			if n == 1 {
-				t.addShadow()
+				// A real shadow does not share the voters' disk.
+				t.addShadowOnDisk("1g")
 				t.awaitShadow()
 			}
 			t.compact()
