@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::Finding;
 use crate::cluster::Member;
 
-/// Each of these is about its member alone, so scripts and operators need it by name.
-const NEVER_MERGED: [&str; 10] = [
+/// Each of these takes its member out of service or sets it apart from the others, so scripts need it by name.
+const NEVER_MERGED: [&str; 12] = [
     "member-down",
     "member-in-other-cluster",
     "member-partitioned",
@@ -17,6 +17,8 @@ const NEVER_MERGED: [&str; 10] = [
     "corrupt",
     "hung-disk",
     "unequal-flags",
+    "quota-not-enforced",
+    "audit-gap",
 ];
 const NO_CAUSE: &str = "No rule knows the cause, so";
 

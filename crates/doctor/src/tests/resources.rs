@@ -70,7 +70,7 @@ fn states_of_a_member_are_findings() {
         ("quorate_quarantined{evidence=\"hash\"}", "member-quarantined m2"),
         ("quorate_unclean_start", "unclean-stop m2"),
         ("quorate_backup_ephemeral", "backup-ephemeral m2"),
-        ("quorate_audit_written_records_total", "audit-gap "),
+        ("quorate_audit_written_records_total", "audit-gap m1, audit-gap m3"),
     ] {
         assert_eq!([0.0, 1.0].map(|value| found_with(&[(series, [value; 2])])), ["", expected]);
     }
