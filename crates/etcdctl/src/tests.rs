@@ -64,6 +64,7 @@ const EXTRA_COMMANDS: &[&str] = &[
     "etcdctl backup status",
     "etcdctl console",
     "etcdctl doctor",
+    "etcdctl member ok-to-stop",
     "etcdctl member prune",
     "etcdctl member replace",
     "etcdctl quota",

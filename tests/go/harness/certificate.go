@@ -24,7 +24,7 @@ type Certificate struct {
 	Organization []string
 	// RSA selects RSA 2048, the key type of kubeadm, instead of ECDSA P-256.
 	RSA bool
-	// Days until it expires; 0 means 365.
+	// Days until it expires; 0 means 365. It has been valid for a year.
 	Days int
 }
 
@@ -49,7 +49,7 @@ func (c *Cluster) Issue(certificate Certificate, certFile, keyFile string) tls.C
 func (c Certificate) template() (*x509.Certificate, crypto.Signer) {
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: cmp.Or(c.CommonName, "test"), Organization: c.Organization},
-		NotBefore:             time.Now().Add(-time.Minute),
+		NotBefore:             time.Now().AddDate(-1, 0, 0),
 		NotAfter:              time.Now().AddDate(0, 0, cmp.Or(c.Days, 365)),
 		BasicConstraintsValid: true,
 	}
