@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -46,4 +48,14 @@ func Get(url string) (body string, ok bool) {
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	return string(text), err == nil && response.StatusCode == http.StatusOK
+}
+
+// SumSeries adds up the series of a /metrics response that begin with prefix. Without any, the sum is 0.
+func SumSeries(text, prefix string) (sum float64) {
+	for line := range strings.Lines(text) {
+		if strings.HasPrefix(line, prefix) {
+			sum += Must(strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64))
+		}
+	}
+	return sum
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -47,7 +46,7 @@ func (c *cluster) connect(members ...*harness.Member) *clientv3.Client {
 
 // metric returns the sum of the member's series that begin with the prefix. A missing series is an error, because a target of zero
 // would always be met. Only etcd may lack Quorate's own series.
-func metric(m *harness.Member, prefix string) (sum float64) {
+func metric(m *harness.Member, prefix string) float64 {
 	var text string
 	m.Await("serves metrics", func() (ok bool) {
 		text, ok = harness.Get(m.MetricsURL + "/metrics")
@@ -55,12 +54,7 @@ func metric(m *harness.Member, prefix string) (sum float64) {
 	})
 	isOptional := strings.HasPrefix(prefix, "quorate_") && !strings.Contains(text, "\nquorate_")
 	check(isOptional || strings.Contains(text, "\n"+prefix), "%s has no metric %s", m.Name, prefix)
-	for line := range strings.Lines(text) {
-		if strings.HasPrefix(line, prefix) {
-			sum += must(strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64))
-		}
-	}
-	return sum
+	return harness.SumSeries(text, prefix)
 }
 
 func (c *cluster) total(prefix string) (sum int) {

@@ -225,7 +225,9 @@ func measure(t *trial) {
 		t.removeShadow()
 	}
 	report := func(name string, samples [2][]time.Duration) {
-		median := func(times []time.Duration) float64 { return slices.Sorted(slices.Values(times))[len(times)/2].Seconds() * 1e3 }
+		median := func(times []time.Duration) float64 {
+			return slices.Sorted(slices.Values(times))[len(times)/2].Seconds() * 1e3
+		}
 		without, with := median(samples[0]), median(samples[1])
 		fmt.Printf("etcd %s, %s of puts at the leader: %.2f ms without a shadow, %.2f ms with one (%.2fx)\n", t.version, name, without, with, with/without)
 	}

@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -141,14 +140,9 @@ func (t *trial) restartVoter() {
 }
 
 // metric adds up the series that begin with prefix.
-func metric(m *harness.Member, prefix string) (sum float64) {
+func metric(m *harness.Member, prefix string) float64 {
 	text, _ := harness.Get(m.MetricsURL + "/metrics")
-	for line := range strings.Lines(text) {
-		if words := strings.Fields(line); strings.HasPrefix(line, prefix) {
-			sum += must(strconv.ParseFloat(words[len(words)-1], 64))
-		}
-	}
-	return sum
+	return harness.SumSeries(text, prefix)
 }
 
 func (t *trial) votersMetric(prefix string) (sum float64) {
