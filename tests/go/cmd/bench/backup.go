@@ -8,12 +8,16 @@ import (
 	"time"
 )
 
+func (r run) backupTarget() string {
+	return "file://" + filepath.Join(must(filepath.Abs(r.dir)), "backup")
+}
+
 // backup writes to one member as fast as it can, and restores a snapshot of it. Quorate also has a continuous backup to a directory.
 func backup(r run) []figure {
 	check(!r.has("tls"), "this scenario has no TLS")
-	target, isOurs := "file://"+filepath.Join(must(filepath.Abs(r.dir)), "backup"), r.binaries == *quorateDir
+	target := r.backupTarget()
 	r.flags = []string{largeQuota}
-	if isOurs {
+	if r.isOurs() {
 		r.flags = append(r.flags, "--backup-to="+target)
 	}
 	r.checkSpace(4 * r.number("megabytes"))
@@ -33,7 +37,7 @@ func backup(r run) []figure {
 			must(m.client.Put(background, podKey(n), podValue(bytes)))
 		})
 	})}}
-	if isOurs {
+	if r.isOurs() {
 		await("the backup", func() bool { return m.metric("quorate_backup_behind_seconds") == 0 })
 	}
 	stop()
@@ -56,7 +60,7 @@ func backup(r run) []figure {
 		defer os.Remove(copied)
 		must(exec.Command("dd", "if="+filepath.Join(c.dir, "snapshot.db"), "of="+copied, "bs=1M", "conv=fsync").Output())
 	})})
-	if isOurs {
+	if r.isOurs() {
 		figures = append(figures, figure{"longest lag of the backup (s)", slices.Max(lags)}, figure{"restore by replay (MB/s)", restore(target)})
 	}
 	return figures

@@ -34,7 +34,7 @@ func startCluster(r run, size int) *cluster {
 }
 
 func newCluster(r run, size int) *cluster {
-	config := harness.Config{Dir: r.dir}
+	config := harness.Config{Dir: r.dir, LogDir: *logDir}
 	if r.options["rtt"] != "" {
 		check(!r.has("production"), "production has its own round trip")
 		config.Relays, config.RoundTrip = true, time.Duration(r.number("rtt"))*time.Millisecond

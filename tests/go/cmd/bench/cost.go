@@ -22,6 +22,12 @@ func (m *member) cpuSeconds() float64 {
 	return float64(now.Nano()) / 1e9
 }
 
+func ownCPUSeconds() float64 {
+	var now unix.Timespec
+	noError(unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &now))
+	return float64(now.Nano()) / 1e9
+}
+
 func (m *member) anonymousMiB() float64 { return m.statusMiB("RssAnon") }
 
 func (m *member) statusMiB(name string) float64 {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -48,22 +47,22 @@ func (r run) checkSpace(megabytes int) {
 
 // pods are objects of one size, which are updated in a scattered order.
 type pods struct {
-	objects []object
+	objects []slot
 	bytes   int
 	updates atomic.Int64
 }
 
 func (c *cluster) loadPods() *pods {
-	p := &pods{objects: make([]object, 1000*c.number("megabytes")/c.number("kilobytes")), bytes: 1000 * c.number("kilobytes")}
+	p := &pods{objects: make([]slot, 1000*c.number("megabytes")/c.number("kilobytes")), bytes: 1000 * c.number("kilobytes")}
 	concurrently(32, len(p.objects), func(n int) {
-		p.objects[n].key = podKey(n)
-		p.objects[n].revision.Store(must(c.members[0].client.Put(background, podKey(n), podValue(p.bytes))).Header.Revision)
+		p.objects[n].revision = must(c.members[0].client.Put(background, podKey(n), podValue(p.bytes))).Header.Revision
 	})
 	return p
 }
 
 func (p *pods) update(client *clientv3.Client) error {
-	return p.objects[int(p.updates.Add(1))*104_729%len(p.objects)].set(client, podValue(p.bytes))
+	n := int(p.updates.Add(1)) * 104_729 % len(p.objects)
+	return p.objects[n].update(client, write{key: podKey(n), bytes: p.bytes})
 }
 
 // large has one member whose database exceeds its memory. As under Kubernetes, each compaction keeps the history since the one before.
@@ -82,7 +81,7 @@ func large(r run) []figure {
 	var events, failed, waiting atomic.Int64
 	watches := r.number("watches")
 	for range watches {
-		watch(c.connect(m), "/registry/pods/", &events)
+		watch(c.connect(m), podPrefix, &events)
 	}
 	var compactions, reads, sizes []float64
 	previous := revision()
@@ -121,14 +120,13 @@ func large(r run) []figure {
 }
 
 // metric adds up the series of this name.
-func (m *member) metric(name string) (sum float64) {
+func (m *member) metric(name string) float64 {
 	text, _ := harness.Get(m.MetricsURL + "/metrics")
-	for line := range strings.Lines(text) {
-		if strings.HasPrefix(line, name+"{") {
-			sum += field(line, 1)
-		}
-	}
-	return sum
+	return sumMetric(text, name)
+}
+
+func sumMetric(text, name string) float64 {
+	return harness.SumSeries(text, name+"{") + harness.SumSeries(text, name+" ")
 }
 
 // replace gives a follower's place to an empty member behind a limited link, while the leader takes updates.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,15 +30,30 @@ func (l *latencies) since(start time.Time) {
 }
 
 // atRate starts requests on schedule, whether or not earlier ones have finished, until the time is up or proceed returns false.
-func atRate(rate int, duration time.Duration, proceed func() bool, request func(n int, due time.Time)) {
-	var requests sync.WaitGroup
-	start := time.Now()
-	for n := 0; n < int(duration.Seconds()*float64(rate)) && proceed(); n++ {
-		due := start.Add(time.Duration(n) * time.Second / time.Duration(rate))
-		time.Sleep(time.Until(due))
-		requests.Go(func() { request(n, due) })
+func atRate[R int | float64](rate R, duration time.Duration, proceed func() bool, request func(n int, due time.Time)) {
+	var workers sync.WaitGroup
+	start, jobs := time.Now(), make(chan int)
+	due := func(n int) time.Time {
+		return start.Add(time.Duration(float64(n) / float64(rate) * float64(time.Second)))
 	}
-	requests.Wait()
+	for n := 0; n < int(duration.Seconds()*float64(rate)); n++ {
+		time.Sleep(time.Until(due(n)))
+		if !proceed() {
+			break
+		}
+		select {
+		case jobs <- n:
+		default:
+			// A worker stays for further requests, because growing a new goroutine's stack costs a tenth of a gRPC call.
+			workers.Go(func() {
+				for job, isOpen := n, true; isOpen; job, isOpen = <-jobs {
+					request(job, due(job))
+				}
+			})
+		}
+	}
+	close(jobs)
+	workers.Wait()
 }
 
 func concurrently(workers, jobs int, job func(n int)) {
@@ -53,32 +69,6 @@ func concurrently(workers, jobs int, job func(n int)) {
 	all.Wait()
 }
 
-// An object is updated as by the API server: only if it is unchanged since the last update.
-type object struct {
-	sync.Mutex
-	key      string
-	revision atomic.Int64
-}
-
-func (o *object) update(client *clientv3.Client, size int, options ...clientv3.OpOption) error {
-	return o.set(client, noise[:size], options...)
-}
-
-func (o *object) set(client *clientv3.Client, value string, options ...clientv3.OpOption) error {
-	o.Lock()
-	defer o.Unlock()
-	known := o.revision.Load()
-	response, err := client.Txn(background).If(clientv3.Compare(clientv3.ModRevision(o.key), "=", known)).
-		Then(clientv3.OpPut(o.key, value, options...)).Else(clientv3.OpGet(o.key)).Commit()
-	if err != nil {
-		return err
-	}
-	check(response.Succeeded, "%s is not at revision %d", o.key, known)
-	check(response.Header.Revision > known, "%s went from revision %d to %d", o.key, known, response.Header.Revision)
-	o.revision.Store(response.Header.Revision)
-	return nil
-}
-
 // A cache follows a prefix as the API server's watch cache does.
 type cache struct {
 	client   *clientv3.Client
@@ -86,33 +76,46 @@ type cache struct {
 	mutex    sync.Mutex
 	changed  *sync.Cond
 	revision int64
+	hasEnded bool
 	waiters  atomic.Int64
 }
 
-// watch counts the events under a prefix, and checks that no version of a key is skipped or repeated. Like the API server, it has a
-// stream per resource, and requests progress every 100 ms while a read waits.
-func watch(client *clientv3.Client, prefix string, events *atomic.Int64, options ...clientv3.OpOption) *cache {
-	// A linearizable read first, or a lagging member would also send the events of earlier writes.
-	c := &cache{client: client, prefix: prefix, revision: must(client.Get(background, prefix)).Header.Revision}
+// watch counts the events under a prefix, and checks that no version of a key is skipped or repeated.
+func watch(client *clientv3.Client, prefix string, count *atomic.Int64, options ...clientv3.OpOption) *cache {
+	versions := map[string]int64{}
+	return follow(client, prefix, must(client.Get(background, prefix)).Header.Revision, func(events []*clientv3.Event) {
+		for _, event := range events {
+			key, version := string(event.Kv.Key), event.Kv.Version
+			check(versions[key] == 0 || versions[key]+1 == version, "a watch saw %s go from version %d to %d", key, versions[key], version)
+			versions[key] = version
+		}
+		count.Add(int64(len(events)))
+	}, options...)
+}
+
+// follow visits the events after a revision. Like the API server, it has a stream per resource, and requests progress every 100 ms
+// while a read waits.
+func follow(client *clientv3.Client, prefix string, after int64, visit func([]*clientv3.Event), options ...clientv3.OpOption) *cache {
+	c := &cache{client: client, prefix: prefix, revision: after}
 	c.changed = sync.NewCond(&c.mutex)
 	watcher := clientv3.NewWatcher(client)
-	responses := watcher.Watch(client.Ctx(), prefix, append(options, clientv3.WithPrefix(), clientv3.WithCreatedNotify())...)
+	responses := watcher.Watch(client.Ctx(), prefix, append(options, clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithCreatedNotify())...)
 	check((<-responses).Created, "cannot watch %s", prefix)
+	advance := func(revision int64, hasEnded bool) {
+		c.mutex.Lock()
+		c.revision, c.hasEnded = max(c.revision, revision), hasEnded
+		c.mutex.Unlock()
+		c.changed.Broadcast()
+	}
 	go func() {
-		versions := map[string]int64{}
+		defer advance(0, true)
 		for response := range responses {
-			check(!response.Canceled || client.Ctx().Err() != nil, "the watch of %s was cancelled: %v", prefix, response.Err())
-			revision := response.Header.Revision
-			for _, event := range response.Events {
-				key, version := string(event.Kv.Key), event.Kv.Version
-				check(versions[key] == 0 || versions[key]+1 == version, "a watch saw %s go from version %d to %d", key, versions[key], version)
-				versions[key], revision = version, event.Kv.ModRevision
+			visit(response.Events)
+			if len(response.Events) > 0 {
+				advance(response.Events[len(response.Events)-1].Kv.ModRevision, false)
+			} else if response.IsProgressNotify() {
+				advance(response.Header.Revision, false)
 			}
-			events.Add(int64(len(response.Events)))
-			c.mutex.Lock()
-			c.revision = max(c.revision, revision)
-			c.mutex.Unlock()
-			c.changed.Broadcast()
 		}
 	}()
 	go func() {
@@ -127,25 +130,36 @@ func watch(client *clientv3.Client, prefix string, events *atomic.Int64, options
 }
 
 // get is a consistent read from the cache: it asks etcd for the revision, and waits until the watch has reached it.
-func (c *cache) get() {
-	revision := must(c.client.Get(background, c.prefix, clientv3.WithLimit(1))).Header.Revision
+func (c *cache) get() error {
+	response, err := c.client.Get(background, c.prefix, clientv3.WithLimit(1))
+	if err != nil {
+		return err
+	}
 	c.waiters.Add(1)
 	defer c.waiters.Add(-1)
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	for c.revision < revision {
+	for c.revision < response.Header.Revision {
+		if c.hasEnded {
+			return fmt.Errorf("the watch of %s has ended", c.prefix)
+		}
 		c.changed.Wait()
 	}
+	return nil
 }
 
 // A compactor compacts to the revision of its previous call, as the API server does every five minutes.
 type compactor struct{ next atomic.Int64 }
 
-func (c *compactor) compact(client *clientv3.Client) {
-	current := must(client.Get(background, "compact_rev_key")).Header.Revision
-	if revision := c.next.Swap(current); revision > 0 {
-		must(client.Compact(background, revision))
+func (c *compactor) compact(client *clientv3.Client, options ...clientv3.CompactOption) error {
+	current, err := client.Get(background, "compact_rev_key")
+	if err != nil {
+		return err
 	}
+	if revision := c.next.Swap(current.Header.Revision); revision > 0 {
+		_, err = client.Compact(background, revision, options...)
+	}
+	return err
 }
 
 // every calls the step repeatedly, never twice at once, until stop is called. It calls it at least once.

@@ -15,13 +15,16 @@ import (
 )
 
 var (
-	etcdDir     = flag.String("go", "", "directory with etcd's binaries; without it, only Quorate runs")
-	quorateDir  = flag.String("ours", "", "directory with Quorate's binaries")
-	wrapper     = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
-	rounds      = flag.Int("rounds", 5, "runs of each scenario on each side")
-	dataDir     = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
-	chartFile   = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
-	overheadFor = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
+	etcdDir       = flag.String("go", "", "directory with etcd's binaries; without it, only Quorate runs")
+	quorateDir    = flag.String("ours", "", "directory with Quorate's binaries")
+	wrapper       = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
+	kubernetesDir = flag.String("kubernetes", "", "directory with the control plane's binaries, kwok, and its stages.yaml")
+	rounds        = flag.Int("rounds", 5, "runs of each scenario on each side")
+	dataDir       = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
+	logDir        = flag.String("logs", "", "directory in which the members' logs are kept")
+	verbose       = flag.Bool("verbose", false, "report progress on standard error")
+	chartFile     = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
+	overheadFor   = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
 )
 
 const usage = `usage: bench [-go DIR] -ours DIR [FLAG...] SCENARIO[,OPTION...]...
@@ -83,6 +86,7 @@ type scenario struct {
 
 var scenarios = map[string]scenario{
 	"kubernetes": {kubernetes, map[string]string{"rate": "600", "seconds": "18", "minor": "38"}},
+	"capacity":   {capacity, map[string]string{"rate": "200", "seconds": "12", "minor": "37"}},
 	"leases":     {leases, map[string]string{"rate": "1000", "seconds": "4", "minor": "38"}},
 	"small":      {small, map[string]string{"seconds": "3"}},
 	"latency":    {latency, map[string]string{"rtt": "20", "seconds": "1"}},
@@ -91,18 +95,43 @@ var scenarios = map[string]scenario{
 	"large": {large, map[string]string{
 		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "watches": "3", "compact": "300", "seconds": "1800",
 	}},
-	"backup":  {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
-	"replace": {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
-	"etcdctl": {etcdctl, map[string]string{"calls": "20"}},
+	"backup":    {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
+	"replace":   {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
+	"nodes":     {nodes, trafficDefaults("1800")},
+	"outages":   {outages, trafficDefaults("240")},
+	"calibrate": {calibrate, map[string]string{"nodes": "100", "pods": "300", "seconds": "20"}},
+	"etcdctl":   {etcdctl, map[string]string{"calls": "20"}},
+}
+
+func trafficDefaults(seconds string) map[string]string {
+	return map[string]string{
+		"nodes": "5000", "members": "3", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37", "churn": unset, "disk": unset,
+	}
 }
 
 func (r run) number(option string) int { return must(strconv.Atoi(r.options[option])) }
-func (r run) duration() time.Duration  { return time.Duration(r.number("seconds")) * time.Second }
+func (r run) seconds(option string) time.Duration {
+	return time.Duration(r.number(option)) * time.Second
+}
+func (r run) duration() time.Duration { return r.seconds("seconds") }
+func (r run) isOurs() bool            { return r.binaries == *quorateDir }
 
-func (r run) has(condition string) bool {
-	_, named := r.options[condition]
-	_, production := r.options["production"]
-	return named || production
+// has reports whether a condition or an option without a default was given.
+func (r run) has(option string) bool {
+	value, named := r.options[option]
+	if option == "tls" || option == "fsync" {
+		return named || r.has("production")
+	}
+	return named && value != unset
+}
+
+// unset is the default of an option that has none.
+const unset = "unset"
+
+func progress(format string, arguments ...any) {
+	if *verbose {
+		fmt.Fprintln(os.Stderr, time.Now().Format(time.TimeOnly), fmt.Sprintf(format, arguments...))
+	}
 }
 
 func parse(argument string) (measure func(run) []figure, options map[string]string) {
@@ -191,9 +220,11 @@ func compare(argument string) (rows []row) {
 			if side == 0 && *etcdDir == "" {
 				continue
 			}
-			for n, figure := range inNewDirectory(measure, run{binaries: []string{*etcdDir, *quorateDir}[side], options: options}) {
-				if n == len(rows) {
-					rows = append(rows, row{name: figure.name})
+			progress("%s, round %d, %s", argument, round+1, sides[side].name)
+			for _, figure := range inNewDirectory(measure, run{binaries: []string{*etcdDir, *quorateDir}[side], options: options}) {
+				n := slices.IndexFunc(rows, func(r row) bool { return r.name == figure.name })
+				if n < 0 {
+					n, rows = len(rows), append(rows, row{name: figure.name})
 				}
 				rows[n].values[side] = append(rows[n].values[side], figure.value)
 			}
@@ -209,5 +240,7 @@ func inNewDirectory(measure func(run) []figure, r run) []figure {
 }
 
 func must[T any](value T, err error) T { return harness.Must(value, err) }
+
+func noError(err error) { check(err == nil, "%v", err) }
 
 var check, await = harness.Check, harness.Await

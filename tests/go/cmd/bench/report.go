@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"fmt"
 	"html"
+	"math"
 	"slices"
 )
 
 const tableHead = `| scenario | figure | etcd | Quorate | ratio | min ratio | max ratio |
 | --- | --- | ---: | ---: | ---: | ---: | ---: |
 `
+
+var sides = [2]struct{ name, color string }{{"etcd", "#9aa4b2"}, {"Quorate", "#1f6feb"}}
 
 // A row holds a figure of every round, for etcd and for Quorate.
 type row struct {
@@ -26,7 +29,7 @@ func (r row) ratios() (ratios []float64) {
 
 func percentile(values []float64, percent int) float64 {
 	check(len(values) > 0, "no request succeeded")
-	return slices.Sorted(slices.Values(values))[len(values)*percent/100]
+	return slices.Sorted(slices.Values(values))[min(len(values)*percent/100, len(values)-1)]
 }
 
 func median(values []float64) float64 { return percentile(values, 50) }
@@ -34,7 +37,7 @@ func median(values []float64) float64 { return percentile(values, 50) }
 // number has about three significant digits.
 func number(value float64) string {
 	switch {
-	case value >= 100:
+	case value >= 100 || value == math.Trunc(value):
 		return fmt.Sprintf("%.0f", value)
 	case value >= 10:
 		return fmt.Sprintf("%.1f", value)
@@ -43,22 +46,26 @@ func number(value float64) string {
 	}
 }
 
+// printRows gives no ratios for a figure that only Quorate has, or that is 0 for etcd.
 func printRows(scenario string, rows []row) {
 	for _, r := range rows {
-		if len(r.values[0]) == 0 {
-			fmt.Printf("| `%s` | %s | | %s | | | |\n", scenario, r.name, number(median(r.values[1])))
-			continue
+		medians, ratios := [2]string{}, "| |"
+		for side, values := range r.values {
+			if len(values) > 0 {
+				medians[side] = number(median(values))
+			}
 		}
-		ratios := r.ratios()
-		fmt.Printf("| `%s` | %s | %s | %s | %.2f | %.2f | %.2f |\n", scenario, r.name,
-			number(median(r.values[0])), number(median(r.values[1])), median(ratios), slices.Min(ratios), slices.Max(ratios))
+		if len(r.values[0]) == len(r.values[1]) && slices.Min(r.values[0]) > 0 {
+			all := r.ratios()
+			ratios = fmt.Sprintf("%.2f | %.2f | %.2f", median(all), slices.Min(all), slices.Max(all))
+		}
+		fmt.Printf("| `%s` | %s | %s | %s | %s |\n", scenario, r.name, medians[0], medians[1], ratios)
 	}
 }
 
 // chart draws a pair of bars per figure, scaled to the larger one. It has a background, so that it is legible on a dark page.
 func chart(rows []row) []byte {
 	const width, left, barWidth, top, pitch = 720, 230, 420, 48, 48
-	sides := [2]struct{ name, color string }{{"etcd", "#9aa4b2"}, {"Quorate", "#1f6feb"}}
 	var out bytes.Buffer
 	fmt.Fprintf(&out, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="13" fill="#1f2328">`+"\n",
 		width, top+pitch*len(rows))

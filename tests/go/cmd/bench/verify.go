@@ -10,13 +10,8 @@ import (
 
 const heldLeases = 1000
 
-// verifyList reads a prefix in pages at one revision. It must hold exactly these objects, each at least as new as its last
-// acknowledged update.
-func verifyList(client *clientv3.Client, prefix string, objects []*object) {
-	acknowledged := map[string]int64{}
-	for _, o := range objects {
-		acknowledged[o.key] = o.revision.Load()
-	}
+// verifyList reads a prefix in pages at one revision. It must hold exactly the acknowledged keys, each at least as new as that.
+func verifyList(client *clientv3.Client, prefix string, acknowledged map[string]int64) {
 	var revision int64
 	for from, more := prefix, true; more; {
 		page := must(client.Get(background, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)),

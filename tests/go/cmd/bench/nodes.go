@@ -1,0 +1,140 @@
+package main
+
+import (
+	"os"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// nodes runs the load of a Kubernetes cluster of this many nodes. One API server restarts meanwhile, and lists everything.
+func nodes(r run) []figure {
+	t := newTraffic(r)
+	defer t.Close()
+	defer t.logProgress()()
+	countEvents := func() int {
+		return int(must(t.admin.Get(background, eventPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Count) - t.events.created
+	}
+	term, events, steady := t.term(), countEvents(), t.server(0)
+	meter := t.startMeter()
+	var restart float64
+	t.run(func() {
+		t.sleepUntil(40)
+		t.stopAPIServer(2, time.Second)
+		restart = t.startAPIServer(2)
+	})
+	resources := meter.stop()
+
+	figures := append(t.outcome(),
+		figure{"p99 get (ms)", percentile(t.reads.between(t.start, time.Now()), 99)},
+		figure{"p99 wait for the watch cache (ms)", percentile(t.cacheReads.between(t.start, time.Now()), 99)},
+		figure{"p99 delay in the load generator (ms)", percentile(t.delays.between(t.start, time.Now()), 99)},
+		figure{"start of an API server (s)", restart},
+		figure{"compactions", float64(len(t.compactions.milliseconds))},
+		figure{"longest compaction (s)", slices.Max(append(t.compactions.milliseconds, 0)) / 1e3},
+		figure{"expired Events", float64(events - countEvents())},
+		figure{"elections", float64(t.term() - term)})
+	if t.failedWrites.Load()+t.failedOthers.Load() == 0 {
+		for _, cache := range steady.caches {
+			check(cache.get() == nil, "the watch of %s has ended", cache.prefix)
+		}
+		check(steady.events.Load() == t.watchedWrites.Load(), "%d events for %d writes", steady.events.Load(), t.watchedWrites.Load())
+	}
+	t.verify(t.admin)
+	if r.isOurs() {
+		figures = append(figures, figure{"step asides", t.sumMetric("quorate_step_asides_total")},
+			figure{"leadership transfers", t.sumMetric("quorate_leader_transfers_total")})
+	}
+	return append(figures, resources...)
+}
+
+func (t *traffic) term() uint64 { return must(t.admin.Get(background, "term")).Header.RaftTerm }
+
+func (c *cluster) sumMetric(name string) (sum float64) {
+	for _, m := range c.members {
+		sum += m.metric(name)
+	}
+	return sum
+}
+
+// outages kills the leader under the same load, and later replaces a follower. Each API server stops with its member, and lists
+// everything when that is back. Quorate has a continuous backup to a directory throughout.
+func outages(r run) []figure {
+	check(r.number("members") == apiServers, "this scenario needs three members")
+	if r.isOurs() {
+		r.flags = []string{"--backup-to=" + r.backupTarget()}
+	}
+	t := newTraffic(r)
+	defer t.Close()
+	// Loading is faster than any backup.
+	await("the backup", func() bool { return t.sumMetric("quorate_backup_behind_seconds") < 1 })
+	defer t.logProgress()()
+	var lags []float64
+	stopLags := every(time.Second, func(int) {
+		for n, m := range t.members {
+			// A member that is catching up knows too little of the others' backup.
+			if t.servers[n].Load() != nil {
+				lags = append(lags, m.metric("quorate_backup_behind_seconds"))
+			}
+		}
+	})
+	var figures []figure
+	// incident kills a member, and reports on the writes until the member is ready again.
+	incident := func(name string, n int, restart func(m *member)) {
+		progress("%s", name)
+		m, start := t.members[n], time.Now()
+		t.servers[n].Load().stopped.Store(true)
+		m.Kill()
+		t.stopAPIServer(n, 0)
+		m.client.Close()
+		restart(m)
+		m.AwaitReady()
+		end := time.Now()
+		m.client = t.connect(m)
+		t.startAPIServer(n)
+		writes := t.writes.between(start, end)
+		figures = append(figures, figure{name + ": until the member is ready (s)", end.Sub(start).Seconds()},
+			figure{name + ": p99 write (ms)", percentile(writes, 99)}, figure{name + ": longest write (ms)", percentile(writes, 100)})
+	}
+	t.run(func() {
+		t.sleepUntil(20)
+		incident("killed leader", t.leader(), func(m *member) {
+			// As long as systemd waits.
+			time.Sleep(5 * time.Second)
+			m.Start()
+		})
+		t.sleepUntil(50)
+		follower := (t.leader() + 1) % apiServers
+		id := must(t.admin.Status(background, t.members[follower].ClientURL)).Header.MemberId
+		incident("replacement", follower, func(m *member) { t.replaceMember(m, id, t.members[(follower+1)%apiServers].client) })
+	})
+	stopLags()
+	t.verify(t.admin)
+	figures = append(t.outcome(), figures...)
+	if r.isOurs() {
+		figures = append(figures, figure{"longest lag of the backup (s)", slices.Max(lags)})
+	}
+	return figures
+}
+
+// replaceMember starts a stopped member again with an empty directory and a new ID, as a learner, and promotes it.
+func (c *cluster) replaceMember(m *member, id uint64, other *clientv3.Client) {
+	check(os.RemoveAll(m.DataDir) == nil, "cannot remove %s", m.DataDir)
+	// A leader accepts changes once its members have been connected for 5 s.
+	await("the removal", func() bool { _, err := other.MemberRemove(background, id); return err == nil })
+	await("the addition", func() bool {
+		added, err := other.MemberAddAsLearner(background, []string{m.PeerURL})
+		if err == nil {
+			id = added.Member.ID
+		}
+		return err == nil
+	})
+	m.Flags = append(m.Flags, "--initial-cluster-state=existing")
+	m.Start()
+	await("the promotion", func() bool {
+		time.Sleep(time.Second)
+		_, err := other.MemberPromote(background, id)
+		return err == nil
+	})
+}

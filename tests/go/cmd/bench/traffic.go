@@ -1,0 +1,266 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+const (
+	apiServers     = 3
+	requestTimeout = 30 * time.Second
+	// API servers reject what exceeds their queues. Without a limit, a store that cannot keep up would exhaust the memory.
+	maxInFlight = 10_000
+	// Each is renewed throughout, as the lease of a lock or of a leader election would be.
+	keptLeases = 10
+)
+
+// A traffic sends a workload through three imitated API servers, at its rate, whether or not the store keeps up.
+type traffic struct {
+	*cluster
+	*workload
+	// An entry is nil while that API server is not ready.
+	servers [apiServers]atomic.Pointer[apiServer]
+	// It has all endpoints.
+	admin   *clientv3.Client
+	period  time.Duration
+	history compactor
+
+	start time.Time
+	// Latencies count from when a request was due. delays is the part of that before the load generator began it.
+	writes, reads, cacheReads, delays timeline
+	compactions                       latencies
+	inFlight, writtenBytes            atomic.Int64
+	// Acknowledged writes that the API servers watch.
+	watchedWrites atomic.Int64
+	// Requests that fail because their own API server was stopped are not counted.
+	failedWrites, failedOthers atomic.Int64
+	lostLeases                 atomic.Int64
+}
+
+// newTraffic starts a cluster, and brings it to the state of one that has run for hours: shortly before a compaction, it holds
+// nearly two periods of history.
+func newTraffic(r run) *traffic {
+	nodes, churn := r.number("nodes"), (11*r.number("nodes")+999)/1000
+	if r.has("churn") {
+		churn = r.number("churn")
+	}
+	check(nodes >= 10 && nodes%10 == 0 && churn*writesPerPod <= nodes, "nodes must be a multiple of 10, and seven times the churn")
+	t := &traffic{workload: newWorkload(nodes, churn, r.seconds("ttl")), period: r.seconds("compact")}
+	// A pod takes three pages.
+	r.checkSpace(r.number("members") * (2000 + (len(t.pods.slots)+int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds()))*13/1000))
+	r.flags = append(r.flags, largeQuota)
+	t.cluster = newCluster(r, r.number("members"))
+	var endpoints []string
+	for _, m := range t.members {
+		endpoints = append(endpoints, m.ClientURL)
+		if r.has("disk") {
+			t.limitDisk(m, r.number("disk"))
+		}
+	}
+	t.cluster.start()
+	t.admin = must(clientv3.New(clientv3.Config{Endpoints: endpoints, TLS: t.ClientTLS, Logger: zap.NewNop()}))
+	t.Cleanup(func() { t.admin.Close() })
+	// The load generator shares the cores, and its garbage is mostly large values.
+	previous := debug.SetGCPercent(400)
+	t.Cleanup(func() { debug.SetGCPercent(previous) })
+
+	client := t.members[t.leader()].client
+	t.create(client)
+	progress("created the objects")
+	t.age(client, t.period)
+	noError(t.history.compact(client))
+	t.age(client, t.period-t.firstCompaction())
+	t.createEvents(client)
+	progress("wrote the history")
+	for n := range t.servers {
+		s := t.newAPIServer(t.memberOf(n))
+		for _, prefix := range cachedPrefixes {
+			s.follow(prefix, must(s.clients[prefix].Get(background, prefix)).Header.Revision, t.watchOptions())
+		}
+		t.servers[n].Store(s)
+	}
+	return t
+}
+
+func (t *traffic) firstCompaction() time.Duration { return (t.period / 10).Round(time.Second) }
+
+func (t *traffic) memberOf(server int) *member { return t.members[server%len(t.members)] }
+
+// server imitates a load balancer.
+func (t *traffic) server(n int) *apiServer {
+	for ; ; n++ {
+		if s := t.servers[n%apiServers].Load(); s != nil {
+			return s
+		}
+	}
+}
+
+// run sends the load for the run's duration, and at least until the incidents have ended.
+func (t *traffic) run(incidents func()) {
+	running, end := context.WithCancel(background)
+	defer end()
+	var sources sync.WaitGroup
+	source := func(rate float64, took *timeline, failed *atomic.Int64, request func(context.Context, *apiServer, int) error) {
+		sources.Go(func() {
+			atRate(rate, 24*time.Hour, func() bool { return running.Err() == nil }, func(n int, due time.Time) {
+				defer t.inFlight.Add(-1)
+				if t.inFlight.Add(1) > maxInFlight {
+					failed.Add(1)
+					return
+				}
+				t.delays.since(due)
+				ctx, cancel := context.WithTimeout(background, requestTimeout)
+				defer cancel()
+				s := t.server(n)
+				if err := request(ctx, s, n); err == nil {
+					took.since(due)
+				} else if !s.stopped.Load() && failed.Add(1) <= 10 {
+					progress("a request failed: %v", err)
+				}
+			})
+		})
+	}
+	t.keepLeases(running)
+	t.start = time.Now()
+	for _, r := range t.resources() {
+		source(r.rate, &t.writes, &t.failedWrites, func(ctx context.Context, s *apiServer, n int) error { return t.write(ctx, s, r, n) })
+	}
+	source(float64(t.events.rate), &t.writes, &t.failedWrites, t.writeEvent)
+	source(float64(t.churn*readsPerPod), &t.reads, &t.failedOthers, func(ctx context.Context, s *apiServer, n int) error {
+		// By its prefix, because the pod's name changes with each replacement.
+		index := t.pods.pick(t.pods.aged + n*writesPerPod/readsPerPod)
+		_, err := s.clients[podPrefix].Get(ctx, podKey(index), clientv3.WithPrefix(), clientv3.WithLimit(1))
+		return err
+	})
+	source(apiServers, &t.cacheReads, &t.failedOthers, func(_ context.Context, s *apiServer, _ int) error { return s.caches[podPrefix].get() })
+	// Each API server counts each resource once a minute.
+	counted := append([]string{eventPrefix}, cachedPrefixes...)
+	source(float64(apiServers*len(counted))/60, &t.reads, &t.failedOthers, func(ctx context.Context, s *apiServer, n int) error {
+		prefix := counted[n%len(counted)]
+		_, err := s.clients[prefix].Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+		return err
+	})
+	sources.Go(func() { t.compactRegularly(running) })
+	incidents()
+	time.Sleep(time.Until(t.start.Add(t.duration())))
+	end()
+	sources.Wait()
+}
+
+func (t *traffic) write(ctx context.Context, s *apiServer, r *resource, n int) error {
+	index := r.pick(r.aged + n)
+	slot := &r.slots[index]
+	slot.Lock()
+	defer slot.Unlock()
+	w := r.next(index, slot.writes)
+	err := slot.send(ctx, s.clients[r.prefix], w)
+	if err == nil {
+		t.watchedWrites.Add(1)
+		t.writtenBytes.Add(int64(len(w.key) + w.bytes))
+	}
+	return err
+}
+
+func (t *traffic) writeEvent(ctx context.Context, s *apiServer, _ int) error {
+	client := s.clients[eventPrefix]
+	w, err := t.events.next(ctx, client, t.events.ttl)
+	if err == nil {
+		err = new(slot).send(ctx, client, w)
+	}
+	if err == nil {
+		t.writtenBytes.Add(int64(len(w.key) + w.bytes))
+	}
+	return err
+}
+
+// compactRegularly waits for each compaction to finish, in order to time it.
+func (t *traffic) compactRegularly(running context.Context) {
+	for due := t.start.Add(t.firstCompaction()); ; due = due.Add(t.period) {
+		select {
+		case <-running.Done():
+			return
+		case <-time.After(time.Until(due)):
+		}
+		start := time.Now()
+		if err := t.history.compact(t.admin, clientv3.WithCompactPhysical()); err != nil {
+			progress("a compaction failed: %v", err)
+			t.failedOthers.Add(1)
+			continue
+		}
+		t.compactions.since(start)
+		progress("compacted in %.1f s", time.Since(start).Seconds())
+	}
+}
+
+func (t *traffic) keepLeases(running context.Context) {
+	for range keptLeases {
+		renewals := must(t.admin.KeepAlive(running, must(t.admin.Grant(background, 10)).ID))
+		go func() {
+			for range renewals {
+			}
+			if running.Err() == nil {
+				t.lostLeases.Add(1)
+			}
+		}()
+	}
+}
+
+// stopAPIServer takes it out of the load balancer, and gives its requests this much time to end.
+func (t *traffic) stopAPIServer(n int, drain time.Duration) {
+	s := t.servers[n].Swap(nil)
+	time.Sleep(drain)
+	s.stop()
+}
+
+// startAPIServer returns the seconds until its caches were filled.
+func (t *traffic) startAPIServer(n int) float64 {
+	start := time.Now()
+	s := t.newAPIServer(t.memberOf(n))
+	if err := s.fillCaches(t.watchOptions()); err != nil {
+		progress("an API server failed to start: %v", err)
+		t.failedOthers.Add(1)
+		s.stop()
+	} else {
+		t.servers[n].Store(s)
+		progress("an API server is ready after %.1f s", time.Since(start).Seconds())
+	}
+	return time.Since(start).Seconds()
+}
+
+// sleepUntil waits until this share of the run has passed.
+func (t *traffic) sleepUntil(percent time.Duration) {
+	time.Sleep(time.Until(t.start.Add(t.duration() * percent / 100)))
+}
+
+// outcome describes what the clients saw.
+func (t *traffic) outcome() []figure {
+	all, seconds := t.writes.between(t.start, time.Now()), t.writes.last().Sub(t.start).Seconds()
+	return []figure{
+		{"writes per second", float64(len(all)) / seconds}, {"written (MB/s)", float64(t.writtenBytes.Load()) / 1e6 / seconds},
+		{"failed writes", float64(t.failedWrites.Load())}, {"other failed requests", float64(t.failedOthers.Load())},
+		{"lost leases", float64(t.lostLeases.Load())},
+		{"median write (ms)", median(all)}, {"p99 write (ms)", percentile(all, 99)}, {"longest write (ms)", percentile(all, 100)},
+	}
+}
+
+// logProgress prints a line every 10 s with -verbose.
+func (t *traffic) logProgress() (stop func()) {
+	from := time.Now()
+	return every(10*time.Second, func(int) {
+		// Those that were due later may still be in flight.
+		to := time.Now().Add(-3 * time.Second)
+		if writes := t.writes.between(from, to); *verbose && len(writes) > 0 {
+			line := fmt.Sprintf("%5.0f s: %d writes, median %.1f, p99 %.1f, longest %.0f ms; longest delay of the generator %.0f ms",
+				to.Sub(t.start).Seconds(), len(writes), median(writes), percentile(writes, 99), percentile(writes, 100), percentile(t.delays.between(from, to), 100))
+			progress("%s", line)
+		}
+		from = to
+	})
+}
