@@ -86,6 +86,15 @@ impl Committer {
         })
     }
 
+    /// Each commit also does a step of a pending rewrite of the checksum file. Call this instead while there is nothing
+    /// to commit, so that the rewrite ends.
+    #[doc(hidden)]
+    pub fn continue_checksum_rewrite(&mut self) {
+        if let Some(journal) = self.slot.load().journal().filter(|_| !self.failed) {
+            journal.lock().continue_rewrite();
+        }
+    }
+
     /// Bytes of free pages in the file, including those that the last commit freed.
     pub fn free_bytes(&self) -> u64 {
         let shared = self.slot.load();

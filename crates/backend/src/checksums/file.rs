@@ -12,14 +12,13 @@ use world::{DynDisk, OpenMode};
 
 use super::Checksums;
 use super::frame::{Frame, Frames, Reader};
+use super::rewrite::{GradualRewrite, Rewrite, Rewritten, Size, last_commit};
 use super::table::{Entry, Position, Table};
 
 /// The file is rewritten when it exceeds twice its size after the last rewrite by this much.
 const SLACK_BYTES: u64 = 1 << 20;
 /// After a failed write, this many commits pass before the next attempt.
 const RETRY_COMMITS: u32 = 600;
-/// The size of the frames of a rewrite. A sync of much more would delay those of the WAL.
-const REWRITE_FRAME_BYTES: usize = 4 << 20;
 
 /// The checksums of one commit.
 #[derive(Clone, Debug, Default)]
@@ -55,8 +54,9 @@ pub(crate) struct Journal {
     pub options: Checksums,
     /// `None` while the file does not follow the database.
     open: Option<Frames>,
-    /// The file's length and the number of its entries after the last rewrite.
-    rewritten: (u64, usize),
+    rewritten: Size,
+    /// Only while `open` has outlines.
+    rewrite: Option<GradualRewrite>,
     commits_until_retry: u32,
     next: Frame,
     /// The file had a frame after that of the database's commit.
@@ -81,72 +81,12 @@ pub fn unverified_marker(path: &Path) -> PathBuf {
     path.with_file_name("unverified")
 }
 
-fn unlink(disk: &DynDisk, path: &Path) -> io::Result<()> {
+pub(super) fn lacks_revisions() -> io::Error {
+    io::Error::other("the checksum file lacks revisions")
+}
+
+pub(super) fn unlink(disk: &DynDisk, path: &Path) -> io::Result<()> {
     if disk.exists(path)? { disk.remove_file(path) } else { Ok(()) }
-}
-
-/// A new file under a temporary name. Dropping it removes the file: on a full disk, the WAL and the database need the
-/// space.
-pub(super) struct Rewrite {
-    disk: DynDisk,
-    temporary: PathBuf,
-    has_outlines: bool,
-    is_synced: bool,
-    /// Opened for the first frame.
-    frames: Option<Frames>,
-    is_created: bool,
-    frame: Frame,
-    failure: Option<io::Error>,
-}
-
-impl Rewrite {
-    pub fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
-        if self.failure.is_none() {
-            self.frame.add(entry, append_outline);
-            if self.frame.added_bytes() >= REWRITE_FRAME_BYTES {
-                self.failure = self.flush().map(|frames| self.frames = Some(frames)).err();
-            }
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<Frames> {
-        self.is_created = true;
-        let create = || {
-            // A leftover file can hold frames of commits that a power loss undid. If it were only truncated, the next
-            // power loss could bring them back, and later commits can have the same fingerprints.
-            unlink(&self.disk, &self.temporary)?;
-            Frames::create(self.disk.open(&self.temporary, OpenMode::CreateNew(0o600))?, self.has_outlines)
-        };
-        let mut frames = self.frames.take().map_or_else(create, Ok)?;
-        frames.append(&std::mem::take(&mut self.frame))?;
-        if self.is_synced {
-            frames.file.sync_data()?;
-        }
-        Ok(frames)
-    }
-
-    /// Ends the file with the last commit of `db`, and renames it to `path`.
-    fn finish(mut self, sums: &Sums, db: &Db, path: &Path) -> io::Result<Frames> {
-        self.failure.take().map_or(Ok(()), Err)?;
-        self.frame.fingerprint = db.begin_read().fingerprint();
-        (self.frame.consistent_index, self.frame.small) = (sums.consistent_index, sums.small);
-        self.frame.set_pages(db.used_pages().runs(), Vec::new());
-        let frames = self.flush()?;
-        self.disk.rename(&self.temporary, path)?;
-        self.is_created = false;
-        if self.is_synced {
-            self.disk.sync_name(path)?;
-        }
-        Ok(frames)
-    }
-}
-
-impl Drop for Rewrite {
-    fn drop(&mut self) {
-        if self.is_created {
-            let _ = self.disk.remove_file(&self.temporary);
-        }
-    }
 }
 
 impl Journal {
@@ -155,7 +95,8 @@ impl Journal {
             disk: disk.clone(),
             options: options.clone(),
             open: None,
-            rewritten: (0, 0),
+            rewritten: Size::default(),
+            rewrite: None,
             commits_until_retry: 0,
             next: Frame::default(),
             was_ahead: false,
@@ -183,8 +124,11 @@ impl Journal {
                 added.extend(frame.added().map(|(entry, _)| entry));
                 deleted.extend(frame.deleted());
                 frame.change_pages(&mut used);
-                if self.rewritten.0 == 0 && frame.fingerprint != 0 {
-                    self.rewritten = (end.len, added.len());
+                if self.rewritten.bytes == 0 && frame.fingerprint != 0 {
+                    self.rewritten = Size {
+                        bytes: end.len,
+                        entries: added.len(),
+                    };
                 }
                 last = Some((frame, end));
             }
@@ -215,20 +159,20 @@ impl Journal {
     /// # Errors
     /// Not all were passed.
     pub fn read_outlines(&self, table: &Table, mut visit: impl FnMut(&[(Entry, &[u8])]) -> bool) -> io::Result<()> {
-        let incomplete = || io::Error::other("the checksum file lacks revisions");
-        let open = self.open.as_ref().filter(|open| open.has_outlines).ok_or_else(incomplete)?;
+        let open = self.open.as_ref().filter(|open| open.has_outlines).ok_or_else(lacks_revisions)?;
         let (mut reader, mut wanted) = (Reader::new(&*open.file, open.end.len)?, table.entries().peekable());
         while let Some((frame, _)) = reader.next()? {
             let found: Vec<_> = frame.added().filter(|(entry, _)| wanted.next_if_eq(&entry).is_some()).collect();
             if !visit(&found) {
-                return Err(incomplete());
+                return Err(lacks_revisions());
             }
         }
-        wanted.peek().map_or(Ok(()), |_| Err(incomplete()))
+        wanted.peek().map_or(Ok(()), |_| Err(lacks_revisions()))
     }
 
     /// Makes the next startup scan the database.
     pub fn require_scan(&mut self) {
+        self.rewrite = None;
         let disowned = self.open.as_mut().map_or(Ok(()), Frames::disown_outlines);
         if disowned.is_err() {
             // A full or failing disk may still remove a file.
@@ -238,16 +182,7 @@ impl Journal {
     }
 
     pub(super) fn begin_rewrite(&self, db: &Db, has_outlines: bool) -> Rewrite {
-        Rewrite {
-            disk: self.disk.clone(),
-            temporary: self.options.path.with_extension("tmp"),
-            has_outlines,
-            is_synced: db.size() >= self.options.sync_from,
-            frames: None,
-            is_created: false,
-            frame: Frame::default(),
-            failure: None,
-        }
+        Rewrite::new(&self.disk, &self.options.path, has_outlines, db.size() >= self.options.sync_from)
     }
 
     /// Replaces a file that could not be used.
@@ -266,13 +201,17 @@ impl Journal {
     }
 
     /// `rewrite` has all entries of `sums`, which are those of the last commit.
-    pub(super) fn replace(&mut self, rewrite: Rewrite, sums: &Sums, db: &Db) {
+    pub(super) fn replace(&mut self, mut rewrite: Rewrite, sums: &Sums, db: &Db) {
         self.prepare(sums, [], &[]);
-        let finished = rewrite.finish(sums, db, &self.options.path).map(|frames| {
-            self.rewritten = (frames.end.len, sums.table.len());
-            self.open = Some(frames);
+        let replaced = rewrite.end_with(&last_commit(sums, db)).and_then(|bytes| {
+            self.open = Some(rewrite.install(&self.options.path)?);
+            self.rewritten = Size {
+                bytes,
+                entries: sums.table.len(),
+            };
+            Ok(())
         });
-        self.note(finished);
+        self.note(replaced);
     }
 
     /// Sets the content of the next frame. `added` has each entry with its value.
@@ -307,36 +246,42 @@ impl Journal {
     /// Call it after each commit. Rewrites a file that has grown too long, or whose last write failed.
     pub fn committed(&mut self, sums: &Sums, db: &Db) {
         self.commits_until_retry = self.commits_until_retry.saturating_sub(1);
-        let (len, entries) = self.rewritten;
         let is_long = |open: &Frames| {
-            let has_shrunk = sums.table.len() < entries / 4;
-            open.end.len > SLACK_BYTES + if has_shrunk { 0 } else { 2 * len }
+            let has_shrunk = sums.table.len() < self.rewritten.entries / 4;
+            open.end.len > SLACK_BYTES + if has_shrunk { 0 } else { 2 * self.rewritten.bytes }
         };
-        if !self.open.as_ref().map_or(self.commits_until_retry == 0, is_long) {
-            return;
-        }
-        // Only the file has the outlines. If it has lost any, the checksums still come from memory.
-        let has_outlines = self.open.as_ref().is_some_and(|open| open.has_outlines);
-        let mut rewrite = self.begin_rewrite(db, has_outlines);
-        if has_outlines {
-            let copied = self.read_outlines(&sums.table, |entries| {
-                entries
-                    .iter()
-                    .for_each(|(entry, outline)| rewrite.add(entry, |out| out.extend(*outline)));
-                true
-            });
-            if copied.is_err() {
-                return self.note(copied);
+        if self.rewrite.is_none() && self.open.as_ref().map_or(self.commits_until_retry == 0, is_long) {
+            match self.open.as_ref().filter(|open| open.has_outlines) {
+                Some(open) => self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(db, true), open, sums, db)),
+                // Only the file had the outlines. The checksums alone are a fifth of its size, and come from memory.
+                None => {
+                    let mut rewrite = self.begin_rewrite(db, false);
+                    sums.table.entries().for_each(|entry| rewrite.add(entry, |_| {}));
+                    self.replace(rewrite, sums, db);
+                }
             }
-        } else {
-            sums.table.entries().for_each(|entry| rewrite.add(entry, |_| {}));
         }
-        self.replace(rewrite, sums, db);
+        self.continue_rewrite();
+    }
+
+    /// Runs one step of the rewrite in progress, if there is one. Call it only between commits.
+    pub fn continue_rewrite(&mut self) {
+        let (Some(rewrite), Some(open)) = (&mut self.rewrite, &self.open) else {
+            return;
+        };
+        match rewrite.step(open, &self.options.path) {
+            Ok(None) => {}
+            Ok(Some(Rewritten { frames, size })) => {
+                (self.open, self.rewritten, self.rewrite) = (Some(frames), size, None)
+            }
+            Err(error) => self.note(Err(error)),
+        }
     }
 
     fn note(&mut self, result: io::Result<()>) {
         if let Err(error) = result {
             (self.open, self.commits_until_retry, self.failure) = (None, RETRY_COMMITS, Some(error));
+            self.rewrite = None;
         }
     }
 }

@@ -69,6 +69,13 @@ impl Frame {
         (self.allocated, self.freed) = (encode_runs(allocated), encode_runs(freed));
     }
 
+    /// Takes all that `commit` says about its commit, apart from the revisions.
+    pub fn set_commit(&mut self, commit: &Frame) {
+        (self.fingerprint, self.consistent_index, self.small) =
+            (commit.fingerprint, commit.consistent_index, commit.small);
+        (self.allocated, self.freed) = (commit.allocated.clone(), commit.freed.clone());
+    }
+
     /// The size of the added entries.
     pub fn added_bytes(&self) -> usize {
         self.added.len() + self.outlines.len()
@@ -113,10 +120,13 @@ pub(super) struct End {
     crc: u32,
 }
 
-const START: End = End {
-    len: HEADER.len() as u64,
-    crc: 0,
-};
+impl End {
+    /// Before the first frame.
+    pub const START: End = End {
+        len: HEADER.len() as u64,
+        crc: 0,
+    };
+}
 
 /// An open checksum file.
 pub(super) struct Frames {
@@ -132,7 +142,7 @@ impl Frames {
         file.write_at(if has_outlines { HEADER } else { HEADER_1 }, 0)?;
         Ok(Frames {
             file,
-            end: START,
+            end: End::START,
             has_outlines,
         })
     }
@@ -189,9 +199,19 @@ impl<'f> Reader<'f> {
         Ok(Reader {
             input,
             file_len,
-            end: START,
+            end: End::START,
             has_outlines: header == HEADER,
         })
+    }
+
+    /// Continues after a frame of a file with outlines.
+    pub fn resume(file: &'f dyn DiskFile, file_len: u64, end: End) -> Reader<'f> {
+        Reader {
+            input: BufReader::new(Sequential(file, end.len)),
+            file_len,
+            end,
+            has_outlines: true,
+        }
     }
 
     /// `None` at the end of the file, or at an invalid frame. Do not call it again after that.

@@ -5,6 +5,7 @@
 
 mod file;
 mod frame;
+mod rewrite;
 mod startup;
 mod table;
 

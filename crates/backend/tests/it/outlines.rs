@@ -6,6 +6,7 @@ use api::{RaftIndex, Term};
 use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey};
 use prost::Message;
 use world::sim::{EIO, Fault, SimDisk};
+use world::{Disk, OpenMode};
 
 use crate::checksums::{DB, SUMS, at, checksums, copy};
 
@@ -17,7 +18,13 @@ struct Opened {
     outlines: Vec<(RevisionKey, Vec<u8>)>,
 }
 
+type Outline = fn(&[u8], &mut Vec<u8>);
+
 fn open_from(disk: &SimDisk, outlines_from: u64) -> Result<Opened, BackendError> {
+    open_with(disk, outlines_from, checksums().outline)
+}
+
+fn open_with(disk: &SimDisk, outlines_from: u64, outline: Outline) -> Result<Opened, BackendError> {
     let options = Options {
         initial_map: 1 << 20,
         page_size: Some(PAGE),
@@ -25,6 +32,7 @@ fn open_from(disk: &SimDisk, outlines_from: u64) -> Result<Opened, BackendError>
         checksums: Some(Checksums {
             outlines_from,
             sync_from: 0,
+            outline,
             ..checksums()
         }),
         ..Options::default()
@@ -37,7 +45,9 @@ fn open_from(disk: &SimDisk, outlines_from: u64) -> Result<Opened, BackendError>
     }) {
         outlines.clear();
         backend.read_keys(&backend.view(), &mut |key, value| {
-            outlines.push((RevisionKey::parse(key).expect("a revision"), value[..12].to_vec()));
+            let mut bytes = Vec::new();
+            outline(value, &mut bytes);
+            outlines.push((RevisionKey::parse(key).expect("a revision"), bytes));
         })?;
     }
     Ok(Opened {
@@ -93,9 +103,13 @@ fn filled() -> SimDisk {
 
 /// Opens the database both ways, and returns whether the outlines were used.
 fn equals_a_scan(disk: &SimDisk) -> bool {
+    equals_a_scan_with(disk, checksums().outline)
+}
+
+fn equals_a_scan_with(disk: &SimDisk, outline: Outline) -> bool {
     // In this order, because opening drops what a failed sync has left in the page cache.
-    let opened = open(disk);
-    let scanned = open_from(&copy(disk), u64::MAX).expect("opens");
+    let opened = open_with(disk, 0, outline).expect("opens");
+    let scanned = open_with(&copy(disk), u64::MAX, outline).expect("opens");
     assert!(!scanned.backend.is_unscanned());
     assert!(opened.state() == scanned.state());
     opened.backend.is_unscanned()
@@ -120,24 +134,112 @@ fn outlines_survive_a_kill_and_a_power_cut_in_any_call() {
     }
 }
 
-#[test]
-fn outlines_survive_rewrites_of_the_file() {
-    let disk = SimDisk::new();
-    let mut opened = open(&disk);
-    let mut lengths = Vec::new();
-    for round in 0..8 {
-        let keys: Vec<RevisionKey> = (1..=40_000).map(|n| at(round * 40_000 + n)).collect();
+const TEMPORARY: &str = "/checksums.tmp";
+
+fn file_len(disk: &SimDisk, path: &str) -> usize {
+    disk.read_file(Path::new(path)).map_or(0, |bytes| bytes.len())
+}
+
+/// Outlines of 4 KB, so that the file reaches many megabytes with few revisions.
+fn long_outline(value: &[u8], out: &mut Vec<u8>) {
+    out.extend(value[..12].repeat(340));
+}
+
+impl Opened {
+    /// Adds 400 KB to the checksum file, and compacts half of the revisions of an earlier round.
+    fn grow(&mut self, round: i64) -> Result<(), BackendError> {
         let mut batch = Batch::new();
-        keys.iter()
-            .for_each(|key| batch.put_revision(*key, format!("{:012}", key.revision.main).into()));
-        // Half stay, which takes several frames.
-        batch.delete_revisions(keys.into_iter().step_by(2).collect());
-        opened.backend.append(batch);
-        opened.committer.commit().unwrap();
-        lengths.push(disk.read_file(Path::new(SUMS)).unwrap().len());
+        for revision in round * 100..round * 100 + 100 {
+            batch.put_revision(at(revision), format!("{revision:012}").into());
+        }
+        let first = round / 2 * 100 + round % 2;
+        batch.delete_revisions((first..first + 100).step_by(4).filter(|old| *old >= 100).map(at).collect());
+        batch.set_consistent_index(RaftIndex(round as u64), Term(1));
+        self.backend.append(batch);
+        self.committer.commit().map(drop)
     }
-    assert!(!lengths.is_sorted(), "{lengths:?}");
-    assert!(equals_a_scan(&copy(&disk)));
+}
+
+/// Grows a file until a rewrite of more than 10 MB has begun. Returns the next round.
+fn begin_long_rewrite(disk: &SimDisk) -> (Opened, i64) {
+    let mut opened = open_with(disk, 0, long_outline).unwrap();
+    for round in 1..200 {
+        let was_rewriting = file_len(disk, TEMPORARY) > 0;
+        opened.grow(round).unwrap();
+        if !was_rewriting && file_len(disk, TEMPORARY) > 0 && file_len(disk, SUMS) > 10 << 20 {
+            return (opened, round + 1);
+        }
+    }
+    panic!("no rewrite has outlasted its commit");
+}
+
+#[test]
+fn each_commit_copies_only_a_part_of_a_long_file() {
+    let disk = SimDisk::new();
+    let (mut opened, first) = begin_long_rewrite(&disk);
+    let (mut round, mut copied, mut old_len) = (first, 0, 0);
+    while file_len(&disk, TEMPORARY) > 0 {
+        assert!(file_len(&disk, TEMPORARY) - copied < 7 << 20);
+        (copied, old_len) = (file_len(&disk, TEMPORARY), file_len(&disk, SUMS));
+        opened.grow(round).unwrap();
+        opened.committer.reclaim(16).unwrap();
+        round += 1;
+    }
+    assert!(round - first > 2 && file_len(&disk, SUMS) < old_len);
+    assert!(equals_a_scan_with(&copy(&disk), long_outline));
+}
+
+#[test]
+fn a_rewrite_ends_without_further_commits() {
+    let disk = SimDisk::new();
+    let (mut opened, _) = begin_long_rewrite(&disk);
+    let old_len = file_len(&disk, SUMS);
+    (0..10).for_each(|_| opened.committer.continue_checksum_rewrite());
+    assert!(file_len(&disk, TEMPORARY) == 0 && file_len(&disk, SUMS) < old_len);
+    assert!(equals_a_scan_with(&copy(&disk), long_outline));
+}
+
+#[test]
+fn outlines_survive_a_fault_anywhere_in_a_rewrite() {
+    let (intact, faults) = (SimDisk::new(), [Fault::Kill, Fault::PowerCut, Fault::Errno(EIO)]);
+    let (_, first) = begin_long_rewrite(&intact);
+    // The file is still too long after a restart, so the first commit begins the rewrite again.
+    for call in 1.. {
+        let (disk, fault) = (copy(&intact), faults[call as usize % 3]);
+        let mut opened = open_with(&disk, 0, long_outline).unwrap();
+        let fault_call = disk.calls() + call;
+        disk.fault_at(fault_call, fault);
+        let mut round = first;
+        while opened.grow(round).is_ok() && file_len(&disk, TEMPORARY) > 0 {
+            round += 1;
+        }
+        let has_failed = disk.calls() >= fault_call;
+        let disk = if fault == Fault::PowerCut { disk.crash(call) } else { disk.kill() };
+        disk.clear_faults();
+        assert!(
+            equals_a_scan_with(&disk, long_outline) || fault == Fault::Errno(EIO),
+            "{fault:?} in call {call}"
+        );
+        if !has_failed {
+            assert!(round > first + 2, "the rewrite took too few commits");
+            break;
+        }
+    }
+}
+
+#[test]
+fn damage_ends_a_rewrite_so_that_the_next_startup_scans() {
+    let disk = SimDisk::new();
+    let (mut opened, round) = begin_long_rewrite(&disk);
+    let mut bytes = disk.read_file(Path::new(DB)).unwrap();
+    let (newest, value) = (round * 100 - 1, format!("{:012}", round * 100 - 1));
+    let place = bytes.windows(12).position(|window| window == value.as_bytes()).unwrap();
+    bytes[place + 11] = b'x';
+    let file = disk.open(Path::new(DB), OpenMode::ReadWrite).unwrap();
+    file.write_at(&bytes[place..][..12], place as u64).unwrap();
+    assert!(opened.backend.view().keys().unwrap().get(at(newest)).is_err());
+    (0..10).for_each(|_| opened.committer.continue_checksum_rewrite());
+    assert!(!open_with(&disk.kill(), 0, long_outline).unwrap().backend.is_unscanned());
 }
 
 /// Zeroes the page in which the value of this revision begins.

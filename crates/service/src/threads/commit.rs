@@ -96,6 +96,9 @@ impl CommitThread {
                     {
                         self.commit();
                     }
+                    if self.node.backend().pending_ops() == 0 {
+                        self.node.committer().monitor(0, || self.committer.continue_checksum_rewrite());
+                    }
                 }
                 // Woken for the automatic defragmentation below.
                 Err(RecvTimeoutError::Timeout) => {}

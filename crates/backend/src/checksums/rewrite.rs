@@ -1,0 +1,213 @@
+//! Replaces the checksum file with one that lacks the compacted revisions.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bolt::Db;
+use world::{DynDisk, OpenMode};
+
+use super::file::{Sums, lacks_revisions, unlink};
+use super::frame::{End, Frame, Frames, Reader};
+use super::table::{Entry, Position, Table};
+
+/// The size of the frames of a rewrite. A sync of much more would delay those of the WAL.
+const FRAME_BYTES: usize = 4 << 20;
+/// How much of the old file one step of a [`GradualRewrite`] reads, in addition to what commits have appended.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// A new file under a temporary name. Dropping it removes the file: on a full disk, the WAL and the database need the
+/// space.
+pub(super) struct Rewrite {
+    disk: DynDisk,
+    temporary: PathBuf,
+    has_outlines: bool,
+    is_synced: bool,
+    /// Opened for the first frame.
+    frames: Option<Frames>,
+    is_created: bool,
+    frame: Frame,
+    failure: Option<io::Error>,
+}
+
+impl Rewrite {
+    pub fn new(disk: &DynDisk, path: &Path, has_outlines: bool, is_synced: bool) -> Rewrite {
+        Rewrite {
+            disk: disk.clone(),
+            temporary: path.with_extension("tmp"),
+            has_outlines,
+            is_synced,
+            frames: None,
+            is_created: false,
+            frame: Frame::default(),
+            failure: None,
+        }
+    }
+
+    pub fn add(&mut self, entry: &Entry, append_outline: impl FnOnce(&mut Vec<u8>)) {
+        if self.failure.is_none() {
+            self.frame.add(entry, append_outline);
+            if self.frame.added_bytes() >= FRAME_BYTES {
+                self.failure = self.flush().err();
+            }
+        }
+    }
+
+    /// Writes the entries that were added since the last call, and syncs the file.
+    fn flush(&mut self) -> io::Result<()> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        let frame = std::mem::take(&mut self.frame);
+        if frame.added_bytes() > 0 {
+            self.frames()?.append(&frame)?;
+        }
+        self.sync()
+    }
+
+    fn frames(&mut self) -> io::Result<&mut Frames> {
+        let frames = match self.frames.take() {
+            Some(frames) => frames,
+            None => {
+                self.is_created = true;
+                // A leftover file can hold frames of commits that a power loss undid. If it were only truncated, the
+                // next power loss could bring them back, and later commits can have the same fingerprints.
+                unlink(&self.disk, &self.temporary)?;
+                Frames::create(self.disk.open(&self.temporary, OpenMode::CreateNew(0o600))?, self.has_outlines)?
+            }
+        };
+        Ok(self.frames.insert(frames))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        match &self.frames {
+            Some(frames) if self.is_synced => frames.file.sync_data(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Follows the last entry with the commit that has exactly these entries. Returns the length of the file.
+    pub fn end_with(&mut self, commit: &Frame) -> io::Result<u64> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        let mut frame = std::mem::take(&mut self.frame);
+        frame.set_commit(commit);
+        let frames = self.frames()?;
+        frames.append(&frame)?;
+        Ok(frames.end.len)
+    }
+
+    /// Replaces the file at `path`.
+    pub fn install(&mut self, path: &Path) -> io::Result<Frames> {
+        self.sync()?;
+        self.disk.rename(&self.temporary, path)?;
+        self.is_created = false;
+        if self.is_synced {
+            self.disk.sync_name(path)?;
+        }
+        Ok(self.frames.take().expect("the file ends with a commit"))
+    }
+}
+
+impl Drop for Rewrite {
+    fn drop(&mut self) {
+        if self.is_created {
+            let _ = self.disk.remove_file(&self.temporary);
+        }
+    }
+}
+
+/// A frame that describes the last commit of `db`, with all of its pages and no entries.
+pub(super) fn last_commit(sums: &Sums, db: &Db) -> Frame {
+    let mut frame = Frame::default();
+    frame.fingerprint = db.begin_read().fingerprint();
+    (frame.consistent_index, frame.small) = (sums.consistent_index, sums.small);
+    frame.set_pages(db.used_pages().runs(), Vec::new());
+    frame
+}
+
+/// A rewrite in short steps between commits. At millions of revisions, the file takes seconds to copy, and the applier
+/// would have to wait for the next commit.
+///
+/// It copies the entries of one commit, the *base*, and then the frames that later commits have appended. The old file
+/// stays complete until the new one has caught up, so a crash at any point loses only the rewrite.
+pub(super) struct GradualRewrite {
+    new: Rewrite,
+    base: Frame,
+    table: Table,
+    /// The first entry of `table` that is not copied yet.
+    next: Option<Position>,
+    /// Where the base's frame ends in the old file, and how far that file has been read.
+    base_end: u64,
+    read: End,
+    /// The length of the old file at the previous step.
+    previous_len: u64,
+    /// The length of the new file up to the base's frame, once that is written.
+    new_base_end: u64,
+}
+
+/// The result of a rewrite.
+pub(super) struct Rewritten {
+    pub frames: Frames,
+    pub size: Size,
+}
+
+/// The size of a checksum file without the frames that were appended since it was written.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub bytes: u64,
+    pub entries: usize,
+}
+
+impl GradualRewrite {
+    /// `old` has outlines, and ends with the last commit of `db`, whose checksums are `sums`.
+    pub fn begin(new: Rewrite, old: &Frames, sums: &Sums, db: &Db) -> GradualRewrite {
+        GradualRewrite {
+            new,
+            base: last_commit(sums, db),
+            table: sums.table.clone(),
+            next: sums.table.entries().next().map(|entry| entry.position),
+            base_end: old.end.len,
+            read: End::START,
+            previous_len: old.end.len,
+            new_base_end: 0,
+        }
+    }
+
+    /// Copies more of `old` than has been appended since the last step. After the last frame, it replaces `path`.
+    pub fn step(&mut self, old: &Frames, path: &Path) -> io::Result<Option<Rewritten>> {
+        let appended = old.end.len - std::mem::replace(&mut self.previous_len, old.end.len);
+        let until = old.end.len.min(self.read.len + STEP_BYTES + 2 * appended);
+        let mut reader = Reader::resume(&*old.file, old.end.len, self.read);
+        while self.read.len < until {
+            let (frame, end) = reader.next()?.ok_or_else(lacks_revisions)?;
+            self.read = end;
+            if end.len > self.base_end {
+                self.new.frames()?.append(&frame)?;
+                continue;
+            }
+            self.copy_base_entries(&frame);
+            if end.len == self.base_end {
+                if self.next.is_some() {
+                    return Err(lacks_revisions());
+                }
+                self.new_base_end = self.new.end_with(&self.base)?;
+            }
+        }
+        if self.read.len < old.end.len {
+            return self.new.flush().map(|()| None);
+        }
+        let size = Size {
+            bytes: self.new_base_end,
+            entries: self.table.len(),
+        };
+        self.new.install(path).map(|frames| Some(Rewritten { frames, size }))
+    }
+
+    fn copy_base_entries(&mut self, frame: &Frame) {
+        let Some(next) = self.next else { return };
+        let mut wanted = self.table.from(next).peekable();
+        for (entry, outline) in frame.added() {
+            if wanted.next_if_eq(&&entry).is_some() {
+                self.new.add(&entry, |out| out.extend(outline));
+            }
+        }
+        self.next = wanted.next().map(|entry| entry.position);
+    }
+}
