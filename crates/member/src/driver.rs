@@ -106,8 +106,11 @@ impl ApplyStage<'_> {
             }
         }
         self.emit_outcome(emit);
-        // Any entry may be the one that makes a starting member ready.
-        if was_ready { Ok(()) } else { self.run_duties(now(), emit) }
+        // Any entry may be the one that makes a starting member ready, or that expired leases have waited for.
+        if !was_ready || self.duties.can_resume_scan() {
+            self.run_duties(now(), emit)?;
+        }
+        Ok(())
     }
 
     fn emit_outcome(&mut self, emit: &mut impl FnMut(ApplyEffect)) {

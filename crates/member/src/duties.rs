@@ -17,7 +17,7 @@ use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, Downgrade, Version};
 use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::lessor::Lessor;
-use crate::limits::{LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_LIMIT, VERSION_INTERVAL};
+use crate::limits::{LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_KEYS, LEASE_SCAN_LIMIT, VERSION_INTERVAL};
 use crate::propose::{Body, RequestIds, wrap};
 use crate::stats::Progress;
 
@@ -52,6 +52,8 @@ pub struct Duties {
     version_at: Duration,
     version_monitor: VersionMonitor,
     scan_at: Duration,
+    /// The lease with which the last scan reached [`LEASE_SCAN_KEYS`]. The next scan begins as soon as it is revoked.
+    scan_paused_at: Option<api::LeaseId>,
     /// The term of the previous step.
     term: api::Term,
 }
@@ -70,6 +72,7 @@ impl Duties {
             version_at: config.started,
             version_monitor: VersionMonitor::default(),
             scan_at: config.started,
+            scan_paused_at: None,
             term: progress.term(),
             config,
             cluster,
@@ -109,6 +112,7 @@ impl Duties {
             self.published_by.push(id);
         }
         if !leads {
+            self.scan_paused_at = None;
             return;
         }
         let first = proposals.len();
@@ -116,11 +120,16 @@ impl Duties {
             self.version_at = now + VERSION_INTERVAL;
             self.update_cluster_version(proposals);
         }
-        if now >= self.scan_at {
+        if now >= self.scan_at || self.can_resume_scan() {
             self.scan_at = now + LEASE_SCAN_INTERVAL;
             self.scan_leases(now, proposals);
         }
         proposals[first..].iter_mut().for_each(|proposal| proposal.of_leader = true);
+    }
+
+    /// Whether expired leases wait only for the next [`Duties::step`]. Ask after each applied batch.
+    pub(crate) fn can_resume_scan(&self) -> bool {
+        self.scan_paused_at.is_some_and(|lease| self.lessor.key_count(lease).is_none())
     }
 
     /// Call it after a snapshot install. The snapshot may cover the entry with this member's attributes, which is then
@@ -158,8 +167,23 @@ impl Duties {
         }
     }
 
+    /// A new leader starts every TTL again, so one TTL later all of Kubernetes' Events expire at once. Writes queue after
+    /// their revocations, so a scan proposes only a few thousand deletes, and the next one follows when those are applied.
+    fn take_expired(&mut self, now: Duration) -> Vec<api::LeaseId> {
+        let (mut expired, mut keys) = (Vec::new(), 0);
+        while expired.len() < LEASE_SCAN_LIMIT
+            && keys < LEASE_SCAN_KEYS
+            && let Some(lease) = self.lessor.expired(now, 1).pop()
+        {
+            keys += self.lessor.key_count(lease).unwrap_or(0);
+            expired.push(lease);
+        }
+        self.scan_paused_at = if keys >= LEASE_SCAN_KEYS { expired.last().copied() } else { None };
+        expired
+    }
+
     fn scan_leases(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
-        for lease in self.lessor.expired(now, LEASE_SCAN_LIMIT) {
+        for lease in self.take_expired(now) {
             let request = LeaseRevokeRequest { id: lease.0 };
             // As root, because the revocation deletes the lease's keys.
             self.propose_as(
@@ -305,6 +329,37 @@ mod tests {
             let offered = Some(cluster.offered_version().without_patch());
             assert_eq!(VersionMonitor::default().poll(offered, &cluster), decided, "{limit:?} {current:?}");
             assert!(offered >= current);
+        }
+    }
+
+    #[test]
+    fn leases_with_many_keys_expire_in_batches_that_follow_each_other_at_once() {
+        use mvcc::LeaseSink;
+        let (mut duties, lessor, progress) = duties();
+        let (mut writer, mut batch) = (crate::lessor::LeaseWriter::new(lessor.clone()), backend::Batch::new());
+        for id in (1..=20).map(LeaseId) {
+            writer.grant(id, 5, Duration::ZERO, &mut batch).unwrap();
+            (0..LEASE_SCAN_KEYS / 8).for_each(|key| writer.attach(id, &format!("{}/{key}", id.0).into()));
+        }
+        progress.set_leader(1);
+        duties.step(Duration::ZERO, &mut Vec::new());
+        let revocations = |duties: &mut Duties| {
+            let mut proposals = Vec::new();
+            duties.step(Duration::from_secs(10), &mut proposals);
+            let requests = proposals
+                .into_iter()
+                .map(|proposal| crate::request::decode(proposal.data).unwrap().request);
+            requests
+                .filter(|request| matches!(request, crate::request::Request::LeaseRevoke(_)))
+                .count()
+        };
+        for ids in [1..=8, 9..=16, 17..=20] {
+            assert_eq!(revocations(&mut duties), ids.clone().count());
+            for id in ids {
+                assert!(!duties.can_resume_scan() && revocations(&mut duties) == 0);
+                writer.revoke(LeaseId(id), &mut batch).unwrap();
+            }
+            assert_eq!(duties.can_resume_scan(), !lessor.is_empty());
         }
     }
 

@@ -147,6 +147,10 @@ impl Lease {
         self.keys.lock().remove(key);
     }
 
+    pub fn key_count(&self) -> usize {
+        self.keys.lock().len()
+    }
+
     /// Attached keys, sorted.
     pub fn keys(&self) -> Vec<Bytes> {
         self.keys.lock().iter().map(|key| Bytes::copy_from_slice(key)).collect()

@@ -5,6 +5,7 @@
 //! lessor, the primary, expires leases. Its scans return the leases to revoke, and each revocation goes through the
 //! Raft log. The caller supplies the time.
 
+mod attachments;
 mod lease;
 mod promote;
 mod queue;
@@ -179,6 +180,11 @@ impl Lessor {
     /// The keys of a lease, sorted; `None` if the lease does not exist.
     pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         Some(self.get(id)?.keys())
+    }
+
+    /// `None` if the lease does not exist.
+    pub(crate) fn key_count(&self, id: LeaseId) -> Option<usize> {
+        Some(self.get(id)?.key_count())
     }
 
     /// All leases, earliest deadline first.

@@ -1,6 +1,5 @@
 //! The applier's half of the lessor: the changes that happen in Raft log order.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use backend::{Batch, Bucket, schema};
 use bytes::Bytes;
 use mvcc::LeaseSink;
 
+use super::attachments::Attachments;
 use super::lease::Lease;
 use super::{LeaseError, Lessor};
 
@@ -18,8 +18,7 @@ use super::{LeaseError, Lessor};
 #[derive(Debug)]
 pub struct LeaseWriter {
     lessor: Lessor,
-    /// The lease of each key that has one. Owned keys: a slice of a request would keep the whole request alive.
-    keys: HashMap<Arc<[u8]>, LeaseId>,
+    keys: Attachments,
 }
 
 impl LeaseWriter {
@@ -27,7 +26,7 @@ impl LeaseWriter {
     pub fn new(lessor: Lessor) -> LeaseWriter {
         LeaseWriter {
             lessor,
-            keys: HashMap::new(),
+            keys: Attachments::default(),
         }
     }
 
@@ -45,7 +44,7 @@ impl LeaseWriter {
 
     /// Drops all leases, before those of a received database are restored.
     pub fn clear(&mut self) {
-        self.keys.clear();
+        self.keys = Attachments::default();
         for shard in &self.lessor.inner.shards {
             let removed = std::mem::take(&mut *shard.write());
             self.lessor.inner.count.fetch_sub(removed.len(), Ordering::Relaxed);
@@ -104,7 +103,7 @@ impl LeaseWriter {
             .fetch_add(u64::from(lease.is_revocation_proposed()), Ordering::Relaxed);
         let keys = lease.keys();
         for key in &keys {
-            self.keys.remove(&key[..]);
+            self.keys.remove(key);
         }
         batch.delete(Bucket::Lease, schema::lease_key(id));
         Ok(keys)
@@ -134,10 +133,7 @@ impl LeaseSink for LeaseWriter {
     }
 
     fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
-        if self.keys.is_empty() {
-            return None;
-        }
-        self.keys.get(key).copied()
+        self.keys.get(key)
     }
 
     fn attach(&mut self, lease: LeaseId, key: &Bytes) {
@@ -152,7 +148,7 @@ impl LeaseSink for LeaseWriter {
         if let Some(lease) = self.lessor.get(lease) {
             lease.detach(key);
         }
-        if self.keys.get(key) == Some(&lease) {
+        if self.keys.get(key) == Some(lease) {
             self.keys.remove(key);
         }
     }
