@@ -54,6 +54,29 @@ impl<'v> KeyReader<'v> {
         view.deleted(key).then_some(None)
     }
 
+    /// Starts reading these revisions from the disk, if a sample shows that they are not in memory. Lookups would read
+    /// a page at a time, which on a network disk yields a few MB/s.
+    #[doc(hidden)]
+    pub fn prefetch(&self, keys: impl ExactSizeIterator<Item = RevisionKey> + Clone) {
+        if keys.len() < PREFETCH_SAMPLE_STEP {
+            return;
+        }
+        let Some(leaves) = self.bucket.leaves() else { return };
+        let mut sample = keys.clone().step_by(PREFETCH_SAMPLE_STEP);
+        if !sample.any(|key| key.with_bytes(|key| leaves.is_cold(key))) {
+            return;
+        }
+        for key in keys {
+            let entry = self
+                .view
+                .checks()
+                .and_then(|checks| checks.sums.table.from(Position::of(key)).next());
+            // A lookup prefetches the rest of a larger value, and a compaction does not need it.
+            let len = entry.map(|entry| entry.len as usize).filter(|len| *len <= MAX_UNPREFETCHED_BYTES);
+            key.with_bytes(|key| leaves.prefetch(key, len.unwrap_or(0)));
+        }
+    }
+
     /// A reader for many lookups in ascending order.
     pub fn ascending(self) -> AscendingReader<'v> {
         AscendingReader {
@@ -80,6 +103,9 @@ impl<'v> KeyReader<'v> {
 
 /// Above this size, a system call costs little beside the checksum of the value.
 const MAX_UNPREFETCHED_BYTES: usize = 16 << 10;
+
+/// A prefetch asks the kernel about one revision in this many.
+const PREFETCH_SAMPLE_STEP: usize = 16;
 
 /// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
 const MAX_FORWARD_STEPS: i64 = 8;

@@ -54,6 +54,8 @@ pub use cursor::{Cursor, Element};
 pub use db::{Db, Options, Verify};
 pub use error::{CommitError, OpenError, PageError, PageFault, TxError};
 pub use read::{Bucket, ReadTx};
+#[doc(hidden)]
+pub use readahead::Leaves;
 pub use reclaim::Reclaimed;
 pub use stats::BucketStats;
 pub use used::{Announcement, UsedPages};

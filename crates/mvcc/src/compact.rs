@@ -9,14 +9,14 @@
 use std::sync::Arc;
 
 use api::Revision;
-use backend::{Batch, Bucket, schema};
+use backend::{Batch, Bucket, KeyReader, RecordSum, schema};
 use world::fail;
 
 use crate::MvccError;
 use crate::hash::{HashKv, Hasher};
 use crate::index::{Compaction, KeepSet};
 use crate::kv::Kv;
-use crate::range::Cursors;
+use crate::range::{Cursors, PREFETCH_RECORDS};
 use crate::store::{Core, Store};
 use crate::usage::Sizes;
 
@@ -24,6 +24,9 @@ use crate::usage::Sizes;
 const INDEX_SLICE_KEYS: usize = 500;
 /// Index slices per [`CompactJob::step`].
 const INDEX_SLICES: usize = 20;
+/// A database slice ends at `--compaction-batch-limit` deletes, or after this many times more records. A record that
+/// stays costs no I/O, and in a large database most do.
+const RECORDS_PER_DELETE: usize = 10;
 
 /// The result of [`CompactJob::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,35 +136,52 @@ impl CompactJob {
         fail::point("compactAfterAcquiredBatchTxLock");
         let mut hasher = Hasher::new(self.previous, self.revision, &keep).resumed(hash);
         let view = self.core.backend.view();
-        let records = view.record_sums(from, Revision::new(self.revision + 1, 0), self.batch_limit)?;
-        let (mut reader, mut deletes) = (view.keys()?.ascending(), Vec::new());
-        for record in &records {
+        let max_records = self.batch_limit.saturating_mul(RECORDS_PER_DELETE);
+        let records = view.record_sums(from, Revision::new(self.revision + 1, 0), max_records)?;
+        let (mut obsolete, mut next) = (Vec::new(), None);
+        for (count, record) in (1..).zip(&records) {
             hasher.add_sum(record);
             if keep.contains(record.at.revision) {
                 self.has_keys |= !record.at.tombstone;
-                continue;
+            } else {
+                obsolete.push(*record);
             }
-            deletes.push(record.at);
-            // Startup has parsed every older record, and the writer has encoded the others.
-            if let Some(stored) = reader.get_header(record)?
-                && let Ok(kv) = Kv::parse(stored.as_slice())
-            {
-                self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
+            if obsolete.len() == self.batch_limit || count == max_records {
+                next = Some(Revision::new(record.at.revision.main, record.at.revision.sub + 1));
+                break;
             }
         }
+        self.release_usage(view.keys()?, &obsolete)?;
+        let deletes: Vec<_> = obsolete.iter().map(|record| record.at).collect();
         self.deleted += deletes.len() as u64;
         let hash = hasher.value();
         let mut batch = Batch::new();
         batch.delete_revisions(deletes);
-        match records.get(self.batch_limit - 1).map(|last| last.at.revision) {
-            Some(last) => {
+        match next {
+            Some(from) => {
                 fail::point("compactBeforeCommitBatch");
                 self.core.backend.append(batch);
                 fail::point("compactAfterCommitBatch");
-                let from = Revision::new(last.main, last.sub + 1);
                 self.phase = Phase::Database { keep, from, hash };
             }
             None => self.finish(batch, hash),
+        }
+        Ok(())
+    }
+
+    /// Subtracts records from the sizes of their prefixes, for which it has to read their keys.
+    fn release_usage(&self, keys: KeyReader<'_>, records: &[RecordSum]) -> Result<(), MvccError> {
+        let mut reader = keys.ascending();
+        for group in records.chunks(PREFETCH_RECORDS) {
+            keys.prefetch(group.iter().map(|record| record.at));
+            for record in group {
+                // Startup has parsed every older record, and the writer has encoded the others.
+                if let Some(stored) = reader.get_header(record)?
+                    && let Ok(kv) = Kv::parse(stored.as_slice())
+                {
+                    self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
+                }
+            }
         }
         Ok(())
     }

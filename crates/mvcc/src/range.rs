@@ -26,6 +26,9 @@ const MAX_PACKED_PAIR_BYTES: usize = 4096;
 /// The maximum size of a shared buffer.
 const MAX_PACK_BYTES: usize = 64 * 1024;
 
+/// The records that are read from the disk at once. With many more, a sync of the WAL would queue after them.
+pub(crate) const PREFETCH_RECORDS: usize = 64;
+
 /// Whether the request filters by mod revision or create revision.
 pub(crate) fn has_filters(request: &RangeRequest) -> bool {
     let r = request;
@@ -255,17 +258,14 @@ impl<'a> Reader<'a> {
                 Payload::Pair(bytes) | Payload::KeyOnly(bytes) => kvs[position] = bytes,
             }
         }
-        // Fetch in revision order, which is file order: neighbors share pages, and the cursor moves little.
-        order.sort_unstable();
         let mut stored = self.keys.ascending();
         packer.remaining = order.len();
-        for (at, position) in order {
-            let key = RevisionKey::put(at);
+        for (key, position) in in_file_order(self.keys, &mut order) {
             let value = match self.value_in_current_batch(key) {
                 Some(value) => value,
                 None => stored.get(key)?.ok_or(MvccError::Missing(key))?,
             };
-            kvs[position] = packer.add(self.charge(value)?, at, keys_only)?;
+            kvs[position] = packer.add(self.charge(value)?, key.revision, keys_only)?;
             packer.remaining -= 1;
         }
         Ok(kvs)
@@ -299,6 +299,17 @@ impl<'a> Reader<'a> {
             None => Ok(None),
         }
     }
+}
+
+/// Yields revisions, each with its position in a response, in the order of the file: neighbors share pages, and a cursor
+/// moves little. It prefetches a group of them before it yields the first.
+fn in_file_order(keys: KeyReader<'_>, wanted: &mut [(Revision, usize)]) -> impl Iterator<Item = (RevisionKey, usize)> {
+    wanted.sort_unstable();
+    wanted.chunks(PREFETCH_RECORDS).flat_map(move |group| {
+        let group = group.iter().map(|(revision, position)| (RevisionKey::put(*revision), *position));
+        keys.prefetch(group.clone().map(|(key, _)| key));
+        group
+    })
 }
 
 /// Parses a stored pair. The error names its revision.

@@ -180,6 +180,11 @@ pub trait Map: Send + Sync + 'static {
     /// Asks the kernel to prefetch a range that will be read soon. By default it faults in single pages, which suits
     /// random access.
     fn read_ahead(&self, bytes: Range<usize>);
+
+    /// Whether the byte at `offset` is known to be in memory, so that reading it does not wait for the disk.
+    fn is_cached(&self, _offset: usize) -> bool {
+        false
+    }
 }
 
 /// Whether the disk itself has failed, as opposed to a lack of space or of permission.

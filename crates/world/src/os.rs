@@ -352,6 +352,14 @@ impl Map for OsMap {
                 unsafe { madvise(self.address.add(at).cast_mut().cast(), CHUNK_BYTES.min(end - at), Advice::WillNeed) };
         }
     }
+
+    fn is_cached(&self, offset: usize) -> bool {
+        assert!(offset < self.len, "the offset is outside the map");
+        let (page, mut state) = (offset - offset % rustix::param::page_size(), 0);
+        // SAFETY: the page is inside the mapping (asserted), and the call writes one byte for it.
+        let result = unsafe { libc::mincore(self.address.add(page).cast_mut().cast(), 1, &raw mut state) };
+        result == 0 && state & 1 == 1
+    }
 }
 
 impl Drop for OsMap {

@@ -20,7 +20,7 @@ pub(super) const FEATURES: &[Flag] = &[
         "compaction-batch-limit",
         Int(|c| &mut c.compaction_batch_limit),
         "0",
-        "Maximum number of revisions that one compaction batch processes; 0 means 1000.",
+        "Maximum number of revisions that one compaction batch deletes; 0 means 1000.",
     ),
     flag(
         "compaction-sleep-interval",

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use api::Revision;
 use api::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
-use backend::{KeyReader, RevisionKey, Value};
+use backend::{KeyReader, Value};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::{CHUNK_BYTES, Reader};
+use super::{CHUNK_BYTES, Reader, in_file_order};
 use crate::{MvccError, kv};
 
 /// The field `RangeResponse.kvs`.
@@ -136,13 +136,10 @@ impl Pairs {
             Pairs::Stored(revisions) => &revisions[range],
             Pairs::Encoded(pairs) => return Ok(pairs[range].iter().map(Value::Pending).collect()),
         };
-        // Fetch in revision order, which is file order, because neighbors share pages.
         let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
-        order.sort_unstable();
         let mut values = vec![Value::Stored(&[]); order.len()];
         let mut stored = keys.ascending();
-        for (revision, position) in order {
-            let key = RevisionKey::put(revision);
+        for (key, position) in in_file_order(keys, &mut order) {
             values[position] = stored.get(key)?.ok_or(MvccError::Missing(key))?;
         }
         Ok(values)
