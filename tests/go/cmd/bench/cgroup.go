@@ -33,13 +33,13 @@ func (c *cluster) limitMemory(m *member, mebibytes int) {
 	setLimit(c.confine(m, "memory"), "memory.limit_in_bytes", fmt.Sprint(mebibytes<<20))
 }
 
-// limitDisk limits the member's reads, and separately the writes that it syncs. The data must be on a whole device, not a partition.
-func (c *cluster) limitDisk(m *member, megabytesPerSecond int) {
+// limitDisk limits the reads of a member in this blkio cgroup, and separately the writes that it syncs. The data must be on a whole
+// device, not a partition.
+func (c *cluster) limitDisk(group string) {
 	var status unix.Stat_t
 	check(unix.Stat(c.dir, &status) == nil, "%s is gone", c.dir)
-	group := c.confine(m, "blkio")
 	for _, direction := range []string{"read", "write"} {
-		limit := fmt.Sprintf("%d:%d %d", unix.Major(status.Dev), unix.Minor(status.Dev), megabytesPerSecond*1e6)
+		limit := fmt.Sprintf("%d:%d %d", unix.Major(status.Dev), unix.Minor(status.Dev), c.number("disk")*1e6)
 		setLimit(group, "blkio.throttle."+direction+"_bps_device", limit)
 	}
 }

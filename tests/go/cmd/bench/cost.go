@@ -28,10 +28,20 @@ func ownCPUSeconds() float64 {
 	return float64(now.Nano()) / 1e9
 }
 
-func (m *member) anonymousMiB() float64 { return m.statusMiB("RssAnon") }
+// pids is for samplers: to search for a wrapper's child at each sample would add a tenth to the load generator's CPU.
+func (c *cluster) pids() (pids []int) {
+	for _, m := range c.members {
+		pids = append(pids, m.PID())
+	}
+	return pids
+}
 
-func (m *member) statusMiB(name string) float64 {
-	_, rest, _ := strings.Cut(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", m.PID())))), name+":")
+func (m *member) anonymousMiB() float64 { return anonymousMiB(m.PID()) }
+
+func anonymousMiB(pid int) float64 { return statusMiB(pid, "RssAnon") }
+
+func statusMiB(pid int, name string) float64 {
+	_, rest, _ := strings.Cut(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)))), name+":")
 	return field(rest, 0) / 1024
 }
 
@@ -54,7 +64,7 @@ func (c *cluster) measure(load func()) (total cost) {
 		}
 	}
 	count(-1)
-	done, peaks := make(chan struct{}), make([]float64, len(c.members))
+	done, pids, peaks := make(chan struct{}), c.pids(), make([]float64, len(c.members))
 	go func() {
 		defer close(done)
 		load()
@@ -65,8 +75,8 @@ func (c *cluster) measure(load func()) (total cost) {
 			running = false
 		case <-time.After(50 * time.Millisecond):
 		}
-		for n, m := range c.members {
-			peaks[n] = max(peaks[n], m.anonymousMiB())
+		for n, pid := range pids {
+			peaks[n] = max(peaks[n], anonymousMiB(pid))
 		}
 	}
 	count(1)

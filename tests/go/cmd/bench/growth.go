@@ -27,6 +27,7 @@ var growthScenarios = []struct {
 	{"defrag-half", 1, 10_000, defragmentHalf},
 	{"lease-of-keys", 1, 1000, func(c *cluster, size int) []figure { return revokeLeases(c, 1, size) }},
 	{"leases", 1, 1000, func(c *cluster, size int) []figure { return revokeLeases(c, size, 1) }},
+	{"expiry", 1, 10_000, expireTogether},
 	{"keys", 1, 100_000, func(c *cluster, size int) []figure { return largeStore(c, size, valueBytes) }},
 	{"megabytes", 1, 100, func(c *cluster, size int) []figure { return largeStore(c, 100*size, 10_000) }},
 	{"catch-up", 3, 10_000, catchUp},
@@ -79,7 +80,7 @@ func (c *cluster) timeJob(items int, job func()) []figure {
 	before, start := m.cpuSeconds(), time.Now()
 	job()
 	return []figure{{"duration (ms)", time.Since(start).Seconds() * 1e3}, {"CPU per item (µs)", (m.cpuSeconds() - before) * 1e6 / float64(items)},
-		{"memory (MiB)", m.anonymousMiB()}, {"peak resident set (MiB)", m.statusMiB("VmHWM")}}
+		{"memory (MiB)", m.anonymousMiB()}, {"peak resident set (MiB)", statusMiB(m.PID(), "VmHWM")}}
 }
 
 // timeJobWithPuts also shows how long the job blocks another client's writes.
@@ -89,7 +90,8 @@ func (c *cluster) timeJobWithPuts(items int, job func()) []figure {
 	must(client.Get(background, "concurrent"))
 	stop := every(0, func(int) {
 		defer puts.since(time.Now())
-		must(client.Put(background, "concurrent", noise[:valueBytes]))
+		// A stall can outlast the request timeout.
+		await("a put succeeds", func() bool { _, err := client.Put(background, "concurrent", noise[:valueBytes]); return err == nil })
 	})
 	figures := c.timeJob(items, job)
 	stop()
@@ -161,6 +163,33 @@ func revokeLeases(c *cluster, leases, keysPerLease int) []figure {
 	return figures
 }
 
+// expireTogether attaches keys to leases as the API server attaches Events, and lets all expire at once. That happens one TTL after
+// an election, because a new leader starts every TTL again.
+func expireTogether(c *cluster, keys int) []figure {
+	ttl := min(10, c.number("settle")+1)
+	client, ids := c.members[0].client, make([]clientv3.LeaseID, (keys+eventsPerLease-1)/eventsPerLease)
+	concurrently(50, len(ids), func(n int) { ids[n] = must(client.Grant(background, int64(ttl))).ID })
+	stopRenewals := every(500*time.Millisecond, func(int) { renew(client, ids) })
+	added := c.timeJobWithPuts(keys, func() {
+		// Few at a time, so that the other client's puts wait for stalls and not for these.
+		concurrently(4, keys/100, func(batch int) {
+			var puts []clientv3.Op
+			for n := 100 * batch; n < 100*batch+100; n++ {
+				puts = append(puts, clientv3.OpPut(podKey(n), noise[:valueBytes], clientv3.WithLease(ids[n/eventsPerLease])))
+			}
+			must(client.Txn(background).Then(puts...).Commit())
+		})
+	})
+	stopRenewals()
+	renew(client, ids)
+	time.Sleep(time.Duration(ttl) * time.Second)
+	figures := c.timeJobWithPuts(keys, func() {
+		await("all leases have expired", func() bool { return len(must(client.Leases(background)).Leases) == 0 })
+	})
+	c.checkKeyCount(0)
+	return append(figures, figure{"longest put while the keys are added (ms)", added[len(added)-1].value})
+}
+
 // largeStore measures startup, and the requests of a single client, whose latency should not depend on the size of the store.
 func largeStore(c *cluster, keys, bytes int) []figure {
 	m := c.members[0]
@@ -206,5 +235,5 @@ func catchUp(c *cluster, size int) []figure {
 	during := paced(time.Hour, func() bool { return len(seconds) == 0 })
 	c.checkKeyCount(size)
 	return []figure{{"catch-up (s)", <-seconds}, {"p99 put before (ms)", percentile(before, 99)}, {"p99 put (ms)", percentile(during, 99)},
-		{"longest put (ms)", slices.Max(during)}, {"follower's peak resident set (MiB)", follower.statusMiB("VmHWM")}}
+		{"longest put (ms)", slices.Max(during)}, {"follower's peak resident set (MiB)", statusMiB(follower.PID(), "VmHWM")}}
 }

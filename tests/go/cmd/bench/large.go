@@ -19,7 +19,7 @@ const largeQuota = "--quota-backend-bytes=137438953472"
 func crash(r run) []figure {
 	if filled[r.binaries] == nil {
 		c := fill(r)
-		c.limitDisk(c.members[0], r.number("disk"))
+		c.limitDisk(c.confine(c.members[0], "blkio"))
 		filled[r.binaries] = c
 	}
 	c := filled[r.binaries]

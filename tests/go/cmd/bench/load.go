@@ -37,7 +37,9 @@ func atRate[R int | float64](rate R, duration time.Duration, proceed func() bool
 		return start.Add(time.Duration(float64(n) / float64(rate) * float64(time.Second)))
 	}
 	for n := 0; n < int(duration.Seconds()*float64(rate)); n++ {
-		time.Sleep(time.Until(due(n)))
+		for time.Until(due(n)) > 0 && proceed() {
+			time.Sleep(min(time.Until(due(n)), 100*time.Millisecond))
+		}
 		if !proceed() {
 			break
 		}

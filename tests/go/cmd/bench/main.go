@@ -23,7 +23,7 @@ var (
 	dataDir       = flag.String("dir", "", "directory for the members' data; writes are counted on its block device, so nothing else should use that")
 	logDir        = flag.String("logs", "", "directory in which the members' logs are kept")
 	verbose       = flag.Bool("verbose", false, "report progress on standard error")
-	chartFile     = flag.String("chart", "", "write the ratios of the first scenario to this SVG file")
+	chartFile     = flag.String("chart", "", "draw the first scenario in this SVG file")
 	overheadFor   = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
 )
 
@@ -33,8 +33,19 @@ const usage = `usage: bench [-go DIR] -ours DIR [FLAG...] SCENARIO[,OPTION...]..
 Scenarios, with their default options:
   kubernetes,rate=600,seconds=18  the requests of three API servers, per second; the option verify adds 1,000 leases and paged
                                   lists, and fails if a lease is lost or a list is stale
+  capacity,rate=200,seconds=12    the highest rate of those requests with a p99 of updates under 250 ms, searched from this rate
   leases,rate=1000,seconds=4      the highest rate of node Lease updates with a p99 under 50 ms, searched from this rate
-                                  Both imitate Kubernetes 1.38; with minor=37, gets bypass the cache and watches want previous values
+  nodes,nodes=5000,members=3,seconds=1800
+                                  the load of a Kubernetes cluster of so many nodes, whose API server restarts once. Further options:
+                                  bytes=10000 per pod; churn, the pods replaced per second, by default 1.1% of the nodes;
+                                  compact=300 and ttl=3600, the seconds between compactions and until Events expire;
+                                  pace=100, the percentage of its requests that are sent, to a store of the full size;
+                                  disk, a limit in MB/s, which needs root and cgroup v1
+  outages,nodes=5000,seconds=240  the same load and options, while the leader is killed and a follower is replaced
+                                  These imitate Kubernetes with minor=37 or 38. From 38, which is the default of kubernetes and
+                                  leases, gets use the cache, and watches want no previous values
+  calibrate,nodes=100,pods=300,seconds=20
+                                  what a real control plane asks of the store, with imitated kubelets; needs -kubernetes
   small,seconds=3                 100 clients put and get 256 bytes
   latency,rtt=20,seconds=1        single requests, with a round trip of so many milliseconds between members
   restart,megabytes=600           startup of one member after a clean stop
@@ -56,6 +67,7 @@ Kinds of growth, with their default size:
   emptied 10000, bulk 10000                  memory settle=60 seconds after keys are deleted, or loaded
   defrag-half 10000                          defragmentation after every second key is deleted
   lease-of-keys 1000, leases 1000            keys of one lease, or leases with one key, are revoked
+  expiry 10000                               keys on leases of 1,000 each expire at once
   keys 100000, megabytes 100                 startup of a store, and seconds=3 each of gets, puts and pages
   catch-up 10000                             a follower that missed writes restarts under load
 
@@ -105,7 +117,7 @@ var scenarios = map[string]scenario{
 
 func trafficDefaults(seconds string) map[string]string {
 	return map[string]string{
-		"nodes": "5000", "members": "3", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37", "churn": unset, "disk": unset,
+		"nodes": "5000", "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37", "churn": unset, "disk": unset,
 	}
 }
 

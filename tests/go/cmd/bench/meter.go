@@ -18,6 +18,7 @@ import (
 type meter struct {
 	*traffic
 	leader *member
+	pids   []int
 	began  time.Time
 	before counters
 	stops  []func()
@@ -41,6 +42,7 @@ type counters struct {
 
 func (t *traffic) startMeter() *meter {
 	u := &meter{traffic: t, leader: t.members[t.leader()], began: time.Now()}
+	u.pids = t.pids()
 	u.before = u.count()
 	u.stops = []func(){every(250*time.Millisecond, u.sampleMemory), every(15*time.Second, u.scrape)}
 	return u
@@ -84,8 +86,8 @@ func (u *meter) sampleMemory(int) {
 	for len(u.peakMiB) <= period {
 		u.peakMiB = append(u.peakMiB, 0)
 	}
-	for _, m := range u.members {
-		u.peakMiB[period] = max(u.peakMiB[period], m.anonymousMiB())
+	for _, pid := range u.pids {
+		u.peakMiB[period] = max(u.peakMiB[period], anonymousMiB(pid))
 	}
 	if file, err := os.Stat(filepath.Join(u.leader.DataDir, "member/checksums")); err == nil {
 		u.checksumFiles = slices.Compact(append(u.checksumFiles, file.Sys().(*syscall.Stat_t).Ino))

@@ -54,7 +54,8 @@ func fill(r run) *cluster {
 	concurrently(8, r.number("megabytes"), func(n int) {
 		var puts []clientv3.Op
 		for k := range 100 {
-			puts = append(puts, clientv3.OpPut(fmt.Sprintf("/registry/objects/%08d", 100*n+k), noise[:10_000]))
+			// As in Kubernetes, the order of the keys is not that of their writes.
+			puts = append(puts, clientv3.OpPut(podKey(100*n+k), noise[:10_000]))
 		}
 		must(client.Txn(background).Then(puts...).Commit())
 	})

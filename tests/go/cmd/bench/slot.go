@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -27,13 +28,14 @@ type slot struct {
 	// The mod revision of the object, or 0 if there is none.
 	revision int64
 	// The number of acknowledged writes, which determines the next one.
-	writes int
+	writes atomic.Int32
 	// The last write failed, but may have been applied.
 	isUnsure bool
 }
 
 func (s *slot) acknowledge(w write, revision int64) {
-	s.writes, s.revision, s.isUnsure = s.writes+1, revision, false
+	s.writes.Add(1)
+	s.revision, s.isUnsure = revision, false
 	if w.bytes == 0 {
 		s.revision = 0
 	}

@@ -52,16 +52,16 @@ func newTraffic(r run) *traffic {
 		churn = r.number("churn")
 	}
 	check(nodes >= 10 && nodes%10 == 0 && churn*writesPerPod <= nodes, "nodes must be a multiple of 10, and seven times the churn")
-	t := &traffic{workload: newWorkload(nodes, churn, r.seconds("ttl")), period: r.seconds("compact")}
-	// A pod takes three pages.
-	r.checkSpace(r.number("members") * (2000 + (len(t.pods.slots)+int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds()))*13/1000))
+	t := &traffic{workload: newWorkload(nodes, churn, r.number("bytes"), r.seconds("ttl")), period: r.seconds("compact")}
+	values := len(t.pods.slots) + int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds())
+	r.checkSpace(r.number("members") * (3000 + values*r.number("bytes")*13/10/1e6))
 	r.flags = append(r.flags, largeQuota)
 	t.cluster = newCluster(r, r.number("members"))
-	var endpoints []string
+	var endpoints, diskGroups []string
 	for _, m := range t.members {
 		endpoints = append(endpoints, m.ClientURL)
 		if r.has("disk") {
-			t.limitDisk(m, r.number("disk"))
+			diskGroups = append(diskGroups, t.confine(m, "blkio"))
 		}
 	}
 	t.cluster.start()
@@ -79,6 +79,9 @@ func newTraffic(r run) *traffic {
 	t.age(client, t.period-t.firstCompaction())
 	t.createEvents(client)
 	progress("wrote the history")
+	for _, group := range diskGroups {
+		t.limitDisk(group)
+	}
 	for n := range t.servers {
 		s := t.newAPIServer(t.memberOf(n))
 		for _, prefix := range cachedPrefixes {
@@ -109,7 +112,7 @@ func (t *traffic) run(incidents func()) {
 	var sources sync.WaitGroup
 	source := func(rate float64, took *timeline, failed *atomic.Int64, request func(context.Context, *apiServer, int) error) {
 		sources.Go(func() {
-			atRate(rate, 24*time.Hour, func() bool { return running.Err() == nil }, func(n int, due time.Time) {
+			atRate(rate*float64(t.number("pace"))/100, 24*time.Hour, func() bool { return running.Err() == nil }, func(n int, due time.Time) {
 				defer t.inFlight.Add(-1)
 				if t.inFlight.Add(1) > maxInFlight {
 					failed.Add(1)
@@ -134,9 +137,8 @@ func (t *traffic) run(incidents func()) {
 	}
 	source(float64(t.events.rate), &t.writes, &t.failedWrites, t.writeEvent)
 	source(float64(t.churn*readsPerPod), &t.reads, &t.failedOthers, func(ctx context.Context, s *apiServer, n int) error {
-		// By its prefix, because the pod's name changes with each replacement.
 		index := t.pods.pick(t.pods.aged + n*writesPerPod/readsPerPod)
-		_, err := s.clients[podPrefix].Get(ctx, podKey(index), clientv3.WithPrefix(), clientv3.WithLimit(1))
+		_, err := s.clients[podPrefix].Get(ctx, t.pods.nextWrite(index).key)
 		return err
 	})
 	source(apiServers, &t.cacheReads, &t.failedOthers, func(_ context.Context, s *apiServer, _ int) error { return s.caches[podPrefix].get() })
@@ -159,7 +161,7 @@ func (t *traffic) write(ctx context.Context, s *apiServer, r *resource, n int) e
 	slot := &r.slots[index]
 	slot.Lock()
 	defer slot.Unlock()
-	w := r.next(index, slot.writes)
+	w := r.nextWrite(index)
 	err := slot.send(ctx, s.clients[r.prefix], w)
 	if err == nil {
 		t.watchedWrites.Add(1)

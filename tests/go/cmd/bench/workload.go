@@ -15,7 +15,6 @@ import (
 const (
 	podsPerNode       = 30
 	podsPerDeployment = 30
-	podBytes          = 10_000
 	// A pod is created, bound, reported on twice, marked for deletion twice, and deleted.
 	writesPerPod = 7
 	readsPerPod  = 6
@@ -24,9 +23,8 @@ const (
 	// The Deployments and ReplicaSets report the state of their pods, and are as large as those.
 	ownerWritesPerPod = 2
 	leasePeriod       = 10 * time.Second
-	// A kubelet reports an unchanged status this often, which includes its images.
+	// A kubelet reports an unchanged status this often, with its list of images, which makes it as large as a pod.
 	nodePeriod = 5 * time.Minute
-	nodeBytes  = 10_000
 	// The API server attaches this many Events to one lease, unless a minute passes first.
 	eventsPerLease = 1000
 	leaseReuse     = time.Minute
@@ -50,6 +48,10 @@ type resource struct {
 	aged int
 }
 
+func (r *resource) nextWrite(index int) write {
+	return r.next(index, int(r.slots[index].writes.Load()))
+}
+
 // A workload is the objects of a cluster of one size, and the order of their writes.
 type workload struct {
 	pods, owners, leases, nodes *resource
@@ -58,7 +60,7 @@ type workload struct {
 	events eventLog
 }
 
-func newWorkload(nodes, churn int, eventTTL time.Duration) *workload {
+func newWorkload(nodes, churn, podBytes int, eventTTL time.Duration) *workload {
 	updatedInTurn := func(prefix string, count int, rate float64, bytes int) *resource {
 		return &resource{
 			prefix: prefix, rate: rate, slots: make([]slot, count),
@@ -82,7 +84,7 @@ func newWorkload(nodes, churn int, eventTTL time.Duration) *workload {
 		pods:   pods,
 		owners: updatedInTurn(ownerPrefix, 2*len(pods.slots)/podsPerDeployment, float64(churn*ownerWritesPerPod), podBytes),
 		leases: updatedInTurn(leasePrefix, nodes, float64(nodes)/leasePeriod.Seconds(), leaseBytes),
-		nodes:  updatedInTurn(nodePrefix, nodes, float64(nodes)/nodePeriod.Seconds(), nodeBytes),
+		nodes:  updatedInTurn(nodePrefix, nodes, float64(nodes)/nodePeriod.Seconds(), podBytes),
 		churn:  churn,
 		events: eventLog{rate: churn * eventsPerPod, ttl: eventTTL},
 	}
@@ -133,7 +135,7 @@ func sendBatches(client *clientv3.Client, all []slotWrite) {
 		var writes []write
 		var operations []clientv3.Op
 		for _, it := range batches[n] {
-			w := it.resource.next(it.index, it.resource.slots[it.index].writes)
+			w := it.resource.nextWrite(it.index)
 			writes, operations = append(writes, w), append(operations, w.operation())
 		}
 		revision := must(client.Txn(background).Then(operations...).Commit()).Header.Revision
@@ -205,7 +207,7 @@ func (w *workload) verify(client *clientv3.Client) {
 		}, clientv3.WithKeysOnly()))
 		for index := range r.slots {
 			s := &r.slots[index]
-			key := r.next(index, s.writes).key
+			key := r.nextWrite(index).key
 			check(s.isUnsure || stored[key] == s.revision, "%s is at revision %d, but %d was acknowledged", key, stored[key], s.revision)
 			delete(stored, key)
 		}
