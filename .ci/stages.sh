@@ -293,6 +293,8 @@ stage_bench() {
   timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
     kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 latency restart,megabytes=10 etcdctl,tls,calls=2 \
     replace,megabytes=20 backup,megabytes=20 growth,scale=0.1,seconds=1,settle=1,events=2000
+  timeout 600 "$tool/bench" -ours "$bin" -production "$tool/production" -rounds 1 \
+    nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
 }
 
 stage failover default alone "failover with etcd's Go client, also in a mixed cluster" "binaries go-tools etcd37" "" ""

@@ -156,8 +156,7 @@ func (p *controlPlane) countWrites(responses clientv3.WatchChan) {
 func (p *controlPlane) change(job func()) map[string]float64 {
 	change := map[string]float64{}
 	add := func(sign float64) {
-		metrics, _ := harness.Get(p.members[0].MetricsURL + "/metrics")
-		change["reads"] += sign * harness.SumSeries(metrics, `grpc_server_started_total{grpc_method="Range"`)
+		change["reads"] += sign * harness.SumSeries(p.members[0].scrape(), `grpc_server_started_total{grpc_method="Range"`)
 		p.mutex.Lock()
 		defer p.mutex.Unlock()
 		for name, total := range p.totals {

@@ -119,8 +119,11 @@ func expectKeys(count int) func(*clientv3.GetResponse, error) error {
 	}
 }
 
+// awaitWatchers waits for the watches of the four resources that are written.
 func (m *mix) awaitWatchers() {
-	await("every watcher has every update", func() bool { return m.events.Load() >= 3*m.updated.Load() })
+	for _, cache := range m.caches[:3*4] {
+		noError(cache.get())
+	}
 }
 
 func (m *mix) verifyList(n int) {

@@ -121,8 +121,16 @@ func large(r run) []figure {
 
 // metric adds up the series of this name.
 func (m *member) metric(name string) float64 {
-	text, _ := harness.Get(m.MetricsURL + "/metrics")
-	return sumMetric(text, name)
+	return sumMetric(m.scrape(), name)
+}
+
+// scrape tries again after a timeout, so that a stalled member does not pass for one whose metrics are 0.
+func (m *member) scrape() (text string) {
+	m.Await("serves its metrics", func() (ok bool) {
+		text, ok = harness.Get(m.MetricsURL + "/metrics")
+		return ok
+	})
+	return text
 }
 
 func sumMetric(text, name string) float64 {

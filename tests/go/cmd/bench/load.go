@@ -112,6 +112,8 @@ func follow(client *clientv3.Client, prefix string, after int64, visit func([]*c
 	go func() {
 		defer advance(0, true)
 		for response := range responses {
+			// A watch that has fallen behind a compaction ends, which its readers report.
+			check(!response.Canceled || response.CompactRevision > 0 || client.Ctx().Err() != nil, "the watch of %s was cancelled: %v", prefix, response.Err())
 			visit(response.Events)
 			if len(response.Events) > 0 {
 				advance(response.Events[len(response.Events)-1].Kv.ModRevision, false)

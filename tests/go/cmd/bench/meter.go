@@ -10,8 +10,6 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"quorate/tests/harness"
 )
 
 // A meter follows what the members of a cluster consume under a traffic.
@@ -98,12 +96,12 @@ func (u *meter) sampleMemory(int) {
 func (u *meter) scrape(int) {
 	for _, m := range u.members {
 		start := time.Now()
-		metrics, _ := harness.Get(m.MetricsURL + "/metrics")
+		metrics := m.scrape()
 		u.scrapes.since(start)
 		u.databaseMB = max(u.databaseMB, sumMetric(metrics, "etcd_mvcc_db_total_size_in_bytes")/1e6)
 		u.directoryMB = max(u.directoryMB, directoryMB(m.DataDir))
 	}
-	progress("memory %.0f MiB, database %.0f MB, %d checksum files", u.leader.anonymousMiB(), u.databaseMB, len(u.checksumFiles))
+	progress("memory %.0f MiB, database %.0f MB", u.leader.anonymousMiB(), u.databaseMB)
 }
 
 func directoryMB(dir string) (total float64) {

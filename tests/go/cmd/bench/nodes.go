@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -13,15 +14,19 @@ func nodes(r run) []figure {
 	t := newTraffic(r)
 	defer t.Close()
 	defer t.logProgress()()
-	countEvents := func() int {
-		return int(must(t.admin.Get(background, eventPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Count) - t.events.created
+	// It falls by one for each Event that expires.
+	countEvents := func() int64 {
+		return must(t.admin.Get(background, eventPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())).Count - t.writtenEvents.Load()
 	}
 	term, events, steady := t.term(), countEvents(), t.server(0)
 	meter := t.startMeter()
 	var restart float64
 	t.run(func() {
 		t.sleepUntil(40)
-		t.stopAPIServer(2, time.Second)
+		// The load balancer drops it first.
+		s := t.servers[2].Swap(nil)
+		time.Sleep(time.Second)
+		s.stop()
 		restart = t.startAPIServer(2)
 	})
 	resources := meter.stop()
@@ -39,7 +44,8 @@ func nodes(r run) []figure {
 		for _, cache := range steady.caches {
 			check(cache.get() == nil, "the watch of %s has ended", cache.prefix)
 		}
-		check(steady.events.Load() == t.watchedWrites.Load(), "%d events for %d writes", steady.events.Load(), t.watchedWrites.Load())
+		extra := steady.events.Load() - t.watchedWrites.Load()
+		check(0 <= extra && extra <= t.abandoned.Load(), "%d events for %d writes", steady.events.Load(), t.watchedWrites.Load())
 	}
 	t.verify(t.admin)
 	if r.isOurs() {
@@ -71,7 +77,11 @@ func outages(r run) []figure {
 	await("the backup", func() bool { return t.sumMetric("quorate_backup_behind_seconds") < 1 })
 	defer t.logProgress()()
 	var lags []float64
+	// A member is not killed while it is scraped.
+	var scraping sync.Mutex
 	stopLags := every(time.Second, func(int) {
+		scraping.Lock()
+		defer scraping.Unlock()
 		for n, m := range t.members {
 			// A member that is catching up knows too little of the others' backup.
 			if t.servers[n].Load() != nil {
@@ -83,10 +93,14 @@ func outages(r run) []figure {
 	// incident kills a member, and reports on the writes until the member is ready again.
 	incident := func(name string, n int, restart func(m *member)) {
 		progress("%s", name)
-		m, start := t.members[n], time.Now()
-		t.servers[n].Load().stopped.Store(true)
+		m, start, failed := t.members[n], time.Now(), t.failedWrites.Load()
+		scraping.Lock()
+		s := t.servers[n].Swap(nil)
+		scraping.Unlock()
+		check(s != nil, "the API server of %s has not recovered from the last incident", m.Name)
+		s.stopped.Store(true)
 		m.Kill()
-		t.stopAPIServer(n, 0)
+		s.stop()
 		m.client.Close()
 		restart(m)
 		m.AwaitReady()
@@ -95,7 +109,8 @@ func outages(r run) []figure {
 		t.startAPIServer(n)
 		writes := t.writes.between(start, end)
 		figures = append(figures, figure{name + ": until the member is ready (s)", end.Sub(start).Seconds()},
-			figure{name + ": p99 write (ms)", percentile(writes, 99)}, figure{name + ": longest write (ms)", percentile(writes, 100)})
+			figure{name + ": p99 write (ms)", percentile(writes, 99)}, figure{name + ": longest write (ms)", percentile(writes, 100)},
+			figure{name + ": failed writes", float64(t.failedWrites.Load() - failed)})
 	}
 	t.run(func() {
 		t.sleepUntil(20)

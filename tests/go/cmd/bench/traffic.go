@@ -33,15 +33,18 @@ type traffic struct {
 	history compactor
 
 	start time.Time
-	// Latencies count from when a request was due. delays is the part of that before the load generator began it.
-	writes, reads, cacheReads, delays timeline
-	compactions                       latencies
-	inFlight, writtenBytes            atomic.Int64
-	// Acknowledged writes that the API servers watch.
-	watchedWrites atomic.Int64
-	// Requests that fail because their own API server was stopped are not counted.
-	failedWrites, failedOthers atomic.Int64
-	lostLeases                 atomic.Int64
+	// Latencies count from when a request was due, also until a failure. Requests beyond maxInFlight fail without one.
+	writes, reads, cacheReads timeline
+	// The time until the load generator began each request.
+	delays      timeline
+	compactions latencies
+	inFlight    atomic.Int64
+	// Acknowledged writes that the API servers watch, acknowledged Events, and the bytes of both.
+	watchedWrites, writtenEvents, writtenBytes atomic.Int64
+	failedWrites, failedOthers                 atomic.Int64
+	// Requests that failed because their own API server was stopped. They count for nothing else.
+	abandoned  atomic.Int64
+	lostLeases atomic.Int64
 }
 
 // newTraffic starts a cluster, and brings it to the state of one that has run for hours: shortly before a compaction, it holds
@@ -122,9 +125,13 @@ func (t *traffic) run(incidents func()) {
 				ctx, cancel := context.WithTimeout(background, requestTimeout)
 				defer cancel()
 				s := t.server(n)
-				if err := request(ctx, s, n); err == nil {
-					took.since(due)
-				} else if !s.stopped.Load() && failed.Add(1) <= 10 {
+				err := request(ctx, s, n)
+				if err != nil && s.stopped.Load() {
+					t.abandoned.Add(1)
+					return
+				}
+				took.since(due)
+				if err != nil && failed.Add(1) <= 10 {
 					progress("a request failed: %v", err)
 				}
 			})
@@ -177,6 +184,7 @@ func (t *traffic) writeEvent(ctx context.Context, s *apiServer, _ int) error {
 		err = new(slot).send(ctx, client, w)
 	}
 	if err == nil {
+		t.writtenEvents.Add(1)
 		t.writtenBytes.Add(int64(len(w.key) + w.bytes))
 	}
 	return err
@@ -214,13 +222,6 @@ func (t *traffic) keepLeases(running context.Context) {
 	}
 }
 
-// stopAPIServer takes it out of the load balancer, and gives its requests this much time to end.
-func (t *traffic) stopAPIServer(n int, drain time.Duration) {
-	s := t.servers[n].Swap(nil)
-	time.Sleep(drain)
-	s.stop()
-}
-
 // startAPIServer returns the seconds until its caches were filled.
 func (t *traffic) startAPIServer(n int) float64 {
 	start := time.Now()
@@ -245,7 +246,7 @@ func (t *traffic) sleepUntil(percent time.Duration) {
 func (t *traffic) outcome() []figure {
 	all, seconds := t.writes.between(t.start, time.Now()), t.writes.last().Sub(t.start).Seconds()
 	return []figure{
-		{"writes per second", float64(len(all)) / seconds}, {"written (MB/s)", float64(t.writtenBytes.Load()) / 1e6 / seconds},
+		{"writes per second", float64(t.watchedWrites.Load()+t.writtenEvents.Load()) / seconds}, {"written (MB/s)", float64(t.writtenBytes.Load()) / 1e6 / seconds},
 		{"failed writes", float64(t.failedWrites.Load())}, {"other failed requests", float64(t.failedOthers.Load())},
 		{"lost leases", float64(t.lostLeases.Load())},
 		{"median write (ms)", median(all)}, {"p99 write (ms)", percentile(all, 99)}, {"longest write (ms)", percentile(all, 100)},
