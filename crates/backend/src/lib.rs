@@ -229,6 +229,13 @@ impl Backend {
         self.slot.load().journal.get()?.rebuilt
     }
 
+    /// Ends the rewrites of this database's checksum file. Call it before another database opens in the same directory,
+    /// because the rewrites of both would use one temporary name. It waits for a step in progress.
+    #[doc(hidden)]
+    pub fn retire_checksum_file(&self) {
+        self.slot.load().journal().inspect(|journal| journal.lock().retire());
+    }
+
     /// Takes the last failure to write the checksum file. Never waits for the disk.
     pub fn take_checksum_failure(&self) -> Option<std::io::Error> {
         self.slot.load().journal.get()?.file.try_lock()?.failure.take()

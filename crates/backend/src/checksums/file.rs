@@ -57,6 +57,8 @@ pub(crate) struct Journal {
     rewritten: Size,
     /// Only while `open` has outlines.
     rewrite: Option<GradualRewrite>,
+    /// Another journal may use the file's names by now.
+    is_retired: bool,
     commits_until_retry: u32,
     next: Frame,
     /// The file had a frame after that of the database's commit.
@@ -97,6 +99,7 @@ impl Journal {
             open: None,
             rewritten: Size::default(),
             rewrite: None,
+            is_retired: false,
             commits_until_retry: 0,
             next: Frame::default(),
             was_ahead: false,
@@ -174,11 +177,18 @@ impl Journal {
     pub fn require_scan(&mut self) {
         self.rewrite = None;
         let disowned = self.open.as_mut().map_or(Ok(()), Frames::disown_outlines);
-        if disowned.is_err() {
+        // After a failed write, the file is closed, but can still describe the last commit.
+        let has_failed = disowned.is_err() || self.open.is_none() && self.commits_until_retry > 0;
+        if has_failed && !self.is_retired {
             // A full or failing disk may still remove a file.
             let _ = remove(&self.disk, &self.options.path);
         }
         self.note(disowned);
+    }
+
+    /// Cancels a rewrite, and begins no other.
+    pub fn retire(&mut self) {
+        (self.rewrite, self.is_retired) = (None, true);
     }
 
     pub(super) fn begin_rewrite(&self, db: &Db, has_outlines: bool) -> Rewrite {
@@ -250,7 +260,8 @@ impl Journal {
             let has_shrunk = sums.table.len() < self.rewritten.entries / 4;
             open.end.len > SLACK_BYTES + if has_shrunk { 0 } else { 2 * self.rewritten.bytes }
         };
-        if self.rewrite.is_none() && self.open.as_ref().map_or(self.commits_until_retry == 0, is_long) {
+        let is_due = self.open.as_ref().map_or(self.commits_until_retry == 0, is_long);
+        if is_due && self.rewrite.is_none() && !self.is_retired {
             match self.open.as_ref().filter(|open| open.has_outlines) {
                 Some(open) => self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(db, true), open, sums, db)),
                 // Only the file had the outlines. The checksums alone are a fifth of its size, and come from memory.

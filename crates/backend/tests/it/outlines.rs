@@ -228,18 +228,39 @@ fn outlines_survive_a_fault_anywhere_in_a_rewrite() {
 }
 
 #[test]
-fn damage_ends_a_rewrite_so_that_the_next_startup_scans() {
+fn a_retired_database_leaves_the_names_of_the_file_to_its_successor() {
     let disk = SimDisk::new();
-    let (mut opened, round) = begin_long_rewrite(&disk);
-    let mut bytes = disk.read_file(Path::new(DB)).unwrap();
-    let (newest, value) = (round * 100 - 1, format!("{:012}", round * 100 - 1));
-    let place = bytes.windows(12).position(|window| window == value.as_bytes()).unwrap();
-    bytes[place + 11] = b'x';
-    let file = disk.open(Path::new(DB), OpenMode::ReadWrite).unwrap();
-    file.write_at(&bytes[place..][..12], place as u64).unwrap();
-    assert!(opened.backend.view().keys().unwrap().get(at(newest)).is_err());
-    (0..10).for_each(|_| opened.committer.continue_checksum_rewrite());
-    assert!(!open_with(&disk.kill(), 0, long_outline).unwrap().backend.is_unscanned());
+    let (mut opened, first) = begin_long_rewrite(&disk);
+    opened.backend.retire_checksum_file();
+    assert_eq!(file_len(&disk, TEMPORARY), 0);
+    backend::remove_checksums(&disk.dyn_disk(), Path::new(SUMS)).unwrap();
+    for round in first..first + 10 {
+        opened.grow(round).unwrap();
+        opened.committer.continue_checksum_rewrite();
+        assert_eq!((file_len(&disk, SUMS), file_len(&disk, TEMPORARY)), (0, 0));
+    }
+}
+
+#[test]
+fn damage_during_a_rewrite_or_after_a_failed_one_makes_the_next_startup_scan() {
+    for has_failed in [false, true] {
+        let disk = SimDisk::new();
+        let (mut opened, round) = begin_long_rewrite(&disk);
+        if has_failed {
+            disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
+            opened.committer.continue_checksum_rewrite();
+            assert!(opened.backend.take_checksum_failure().is_some());
+            disk.clear_faults();
+        }
+        let newest = round * 100 - 1;
+        let (bytes, value) = (disk.read_file(Path::new(DB)).unwrap(), format!("{newest:012}"));
+        let place = bytes.windows(12).position(|window| window == value.as_bytes()).unwrap();
+        let file = disk.open(Path::new(DB), OpenMode::ReadWrite).unwrap();
+        file.write_at(b"x", place as u64 + 11).unwrap();
+        assert!(opened.backend.view().keys().unwrap().get(at(newest)).is_err());
+        (0..10).for_each(|_| opened.committer.continue_checksum_rewrite());
+        assert!(!open_with(&disk.kill(), 0, long_outline).unwrap().backend.is_unscanned());
+    }
 }
 
 /// Zeroes the page in which the value of this revision begins.

@@ -59,6 +59,7 @@ impl Applier {
     fn replace_state(&mut self, incoming: &Incoming, opened: &mut dyn FnMut()) -> Result<(), ReceiveError> {
         let parts = &mut self.parts;
         let path = parts.file.path();
+        parts.backend.retire_checksum_file();
         parts
             .file
             .take_received(incoming.index().0)

@@ -85,6 +85,7 @@ impl CommitThread {
                 Ok(CommitCommand::SendSnapshot(message)) => self.send_snapshot(*message),
                 Ok(CommitCommand::Close(done)) => {
                     self.commit();
+                    self.node.backend().retire_checksum_file();
                     let _ = done.send(());
                     return;
                 }
