@@ -282,8 +282,8 @@ impl WatchStream {
         self.wake_if(wake);
     }
 
-    /// Appends ready responses to `out`: about 64 KiB of events, but at least one response if any is ready. Reads the
-    /// database if a watcher lags. Only one task may poll at a time.
+    /// Appends ready responses to `out`: about 64 KiB of events, but at least one response if any is ready. If a
+    /// watcher lags, it reads a part of the database, which may yield none. Only one task may poll at a time.
     ///
     /// # Errors
     /// The database cannot be read. The caller must discard `out`, and close the stream.
@@ -293,6 +293,7 @@ impl WatchStream {
         header: &ResponseHeader,
         out: &mut Vec<RawWatchResponse>,
     ) -> Result<Polled, HistoryError> {
+        let mut has_read = false;
         loop {
             let Some(items) = self.queue.take(POLL_RESPONSES, POLL_BYTES) else {
                 return Ok(Polled::Idle);
@@ -307,6 +308,11 @@ impl WatchStream {
                     }
                 }
                 return sent;
+            }
+            // A watcher of a quiet range finds nothing in millions of revisions. Meanwhile, its stream must accept
+            // further watchers, and other streams must get their turns, so that they all share the reads.
+            if std::mem::replace(&mut has_read, true) {
+                return Ok(Polled::More);
             }
             self.hub.catch_up(self.number, history)?;
         }

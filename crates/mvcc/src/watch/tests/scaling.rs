@@ -68,6 +68,24 @@ fn drain(store: &CountingStore, clients: &[Client]) -> usize {
     events
 }
 
+/// Go's client creates a watcher only after the response to the previous one.
+#[test]
+fn watchers_of_quiet_keys_that_are_created_in_turn_share_database_reads() {
+    const EVENTS: usize = 100_000;
+    let store = with_history(EVENTS, 1);
+    let client = store.store.stream();
+    for n in 1..=40 {
+        client.create(from_the_start(name(n)));
+        // The first poll returns the response, and the server begins another before the next request arrives.
+        for _ in 0..2 {
+            client.stream.poll(&store, &header(), &mut Vec::new()).unwrap();
+        }
+    }
+    assert_eq!(drain(&store, &[client]), 0);
+    let read = store.read.into_inner();
+    assert!(read < 10 * EVENTS, "{read} entries read");
+}
+
 #[test]
 fn watchers_of_one_stream_share_database_reads() {
     const EVENTS: usize = 10_000;
