@@ -107,7 +107,7 @@ impl ApplyStage<'_> {
         }
         self.emit_outcome(emit);
         // Any entry may be the one that makes a starting member ready, or that expired leases have waited for.
-        if !was_ready || self.duties.can_resume_scan() {
+        if !was_ready || self.duties.can_revoke_more(now()) {
             self.run_duties(now(), emit)?;
         }
         Ok(())

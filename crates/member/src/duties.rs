@@ -4,9 +4,11 @@
 //! The driver steps this about every 500 ms, and right after each `Effect::BecameLeader`, because a new leader must
 //! start the lease timers. The driver submits the proposals, and no caller waits for their results.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::LeaseId;
 use api::pb::etcdserverpb::{LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader};
 use api::pb::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
@@ -17,7 +19,9 @@ use crate::auth::{Auth, AuthInfo};
 use crate::cluster::{Cluster, Downgrade, Version};
 use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::lessor::Lessor;
-use crate::limits::{LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_KEYS, LEASE_SCAN_LIMIT, VERSION_INTERVAL};
+use crate::limits::{
+    LEASE_CHECKPOINT_BATCH, LEASE_SCAN_INTERVAL, LEASE_SCAN_LIMIT, REVOKED_KEYS_PER_BATCH, VERSION_INTERVAL,
+};
 use crate::propose::{Body, RequestIds, wrap};
 use crate::stats::Progress;
 
@@ -52,8 +56,10 @@ pub struct Duties {
     version_at: Duration,
     version_monitor: VersionMonitor,
     scan_at: Duration,
-    /// The lease with which the last scan reached [`LEASE_SCAN_KEYS`]. The next scan begins as soon as it is revoked.
-    scan_paused_at: Option<api::LeaseId>,
+    /// Expired leases whose revocation is not proposed yet, each after the number of its keys.
+    expired: BTreeSet<(usize, i64)>,
+    /// The last lease of the revocations in flight.
+    revoking: Option<LeaseId>,
     /// The term of the previous step.
     term: api::Term,
 }
@@ -72,7 +78,8 @@ impl Duties {
             version_at: config.started,
             version_monitor: VersionMonitor::default(),
             scan_at: config.started,
-            scan_paused_at: None,
+            expired: BTreeSet::new(),
+            revoking: None,
             term: progress.term(),
             config,
             cluster,
@@ -112,7 +119,7 @@ impl Duties {
             self.published_by.push(id);
         }
         if !leads {
-            self.scan_paused_at = None;
+            self.expired.clear();
             return;
         }
         let first = proposals.len();
@@ -120,16 +127,18 @@ impl Duties {
             self.version_at = now + VERSION_INTERVAL;
             self.update_cluster_version(proposals);
         }
-        if now >= self.scan_at || self.can_resume_scan() {
+        if now >= self.scan_at {
             self.scan_at = now + LEASE_SCAN_INTERVAL;
             self.scan_leases(now, proposals);
+        } else if self.can_revoke_more(now) {
+            self.revoke_batch(now, proposals);
         }
         proposals[first..].iter_mut().for_each(|proposal| proposal.of_leader = true);
     }
 
     /// Whether expired leases wait only for the next [`Duties::step`]. Ask after each applied batch.
-    pub(crate) fn can_resume_scan(&self) -> bool {
-        self.scan_paused_at.is_some_and(|lease| self.lessor.key_count(lease).is_none())
+    pub(crate) fn can_revoke_more(&self, now: Duration) -> bool {
+        !self.expired.is_empty() && self.revoking.is_none_or(|lease| self.lessor.expired_keys(lease, now).is_none())
     }
 
     /// Call it after a snapshot install. The snapshot may cover the entry with this member's attributes, which is then
@@ -168,31 +177,31 @@ impl Duties {
     }
 
     /// A new leader starts every TTL again, so one TTL later all of Kubernetes' Events expire at once. Writes queue after
-    /// their revocations, so a scan proposes only a few thousand deletes, and the next one follows when those are applied.
-    fn take_expired(&mut self, now: Duration) -> Vec<api::LeaseId> {
-        let (mut expired, mut keys) = (Vec::new(), 0);
-        while expired.len() < LEASE_SCAN_LIMIT
-            && keys < LEASE_SCAN_KEYS
-            && let Some(lease) = self.lessor.expired(now, 1).pop()
+    /// their revocations, so a batch has only a few thousand deletes, and the next one follows when those are applied.
+    /// The smallest leases go first, because another client may be waiting for a lock that one of them holds.
+    fn revoke_batch(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
+        let mut keys = 0;
+        while keys < REVOKED_KEYS_PER_BATCH
+            && let Some((_, id)) = self.expired.pop_first()
         {
-            keys += self.lessor.key_count(lease).unwrap_or(0);
-            expired.push(lease);
+            // While it waited, the lease may have been revoked and granted again, or restarted by an election.
+            let Some(count) = self.lessor.expired_keys(LeaseId(id), now) else {
+                continue;
+            };
+            (keys, self.revoking) = (keys + count, Some(LeaseId(id)));
+            // As root, because the revocation deletes the lease's keys.
+            let (root, request) = (self.auth.internal_auth_info(), LeaseRevokeRequest { id });
+            self.propose_as(root, Body::LeaseRevoke, &request.encode_to_vec(), proposals);
         }
-        self.scan_paused_at = if keys >= LEASE_SCAN_KEYS { expired.last().copied() } else { None };
-        expired
     }
 
     fn scan_leases(&mut self, now: Duration, proposals: &mut Vec<Proposal>) {
-        for lease in self.take_expired(now) {
-            let request = LeaseRevokeRequest { id: lease.0 };
-            // As root, because the revocation deletes the lease's keys.
-            self.propose_as(
-                self.auth.internal_auth_info(),
-                Body::LeaseRevoke,
-                &request.encode_to_vec(),
-                proposals,
-            );
+        for lease in self.lessor.expired(now, LEASE_SCAN_LIMIT) {
+            self.expired
+                .extend(self.lessor.expired_keys(lease, now).map(|keys| (keys, lease.0)));
         }
+        // Also while a batch is in flight, which may have been lost.
+        self.revoke_batch(now, proposals);
         let checkpoints = self.lessor.due_checkpoints(now, LEASE_CHECKPOINT_BATCH);
         if !checkpoints.is_empty() {
             let request = LeaseCheckpointRequest { checkpoints };
@@ -280,11 +289,13 @@ pub fn is_downgraded(members: &[Version], downgrade: &Downgrade) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api::{ClusterId, LeaseId, MemberId};
+    use api::{ClusterId, MemberId};
+    use backend::Batch;
     use backend::schema::StoredAuth;
 
     use super::*;
-    use crate::lessor::LessorConfig;
+    use crate::lessor::{LeaseWriter, LessorConfig};
+    use crate::request::{self, Request};
 
     fn duties() -> (Duties, Lessor, Arc<Progress>) {
         let config = DutiesConfig {
@@ -332,35 +343,54 @@ mod tests {
         }
     }
 
-    #[test]
-    fn leases_with_many_keys_expire_in_batches_that_follow_each_other_at_once() {
+    /// A leader with 20 leases that expire at 6 s. Eight of them make a batch.
+    fn with_large_leases() -> (Duties, LeaseWriter) {
         use mvcc::LeaseSink;
         let (mut duties, lessor, progress) = duties();
-        let (mut writer, mut batch) = (crate::lessor::LeaseWriter::new(lessor.clone()), backend::Batch::new());
+        let mut writer = LeaseWriter::new(lessor);
         for id in (1..=20).map(LeaseId) {
-            writer.grant(id, 5, Duration::ZERO, &mut batch).unwrap();
-            (0..LEASE_SCAN_KEYS / 8).for_each(|key| writer.attach(id, &format!("{}/{key}", id.0).into()));
+            writer.grant(id, 5, Duration::ZERO, &mut Batch::new()).unwrap();
+            (0..REVOKED_KEYS_PER_BATCH / 8).for_each(|key| writer.attach(id, &format!("{}/{key}", id.0).into()));
         }
         progress.set_leader(1);
         duties.step(Duration::ZERO, &mut Vec::new());
-        let revocations = |duties: &mut Duties| {
-            let mut proposals = Vec::new();
-            duties.step(Duration::from_secs(10), &mut proposals);
-            let requests = proposals
-                .into_iter()
-                .map(|proposal| crate::request::decode(proposal.data).unwrap().request);
-            requests
-                .filter(|request| matches!(request, crate::request::Request::LeaseRevoke(_)))
-                .count()
+        (duties, writer)
+    }
+
+    fn revocations(duties: &mut Duties, now: Duration) -> Vec<i64> {
+        let mut proposals = Vec::new();
+        duties.step(now, &mut proposals);
+        let revoked = |proposal: Proposal| match request::decode(proposal.data).unwrap().request {
+            Request::LeaseRevoke(request) => Some(request.id),
+            _ => None,
         };
+        proposals.into_iter().filter_map(revoked).collect()
+    }
+
+    #[test]
+    fn leases_with_many_keys_expire_in_batches_that_follow_each_other_at_once() {
+        let ((mut duties, mut writer), now) = (with_large_leases(), Duration::from_secs(10));
         for ids in [1..=8, 9..=16, 17..=20] {
-            assert_eq!(revocations(&mut duties), ids.clone().count());
+            assert_eq!(revocations(&mut duties, now), Vec::from_iter(ids.clone()));
             for id in ids {
-                assert!(!duties.can_resume_scan() && revocations(&mut duties) == 0);
-                writer.revoke(LeaseId(id), &mut batch).unwrap();
+                assert!(!duties.can_revoke_more(now) && revocations(&mut duties, now).is_empty());
+                writer.revoke(LeaseId(id), &mut Batch::new()).unwrap();
             }
-            assert_eq!(duties.can_resume_scan(), !lessor.is_empty());
+            assert_eq!(duties.can_revoke_more(now), !writer.lessor().is_empty());
         }
+    }
+
+    #[test]
+    fn a_small_lease_overtakes_those_that_wait_and_a_lease_that_was_granted_again_stays() {
+        let ((mut duties, mut writer), now) = (with_large_leases(), Duration::from_secs(10));
+        revocations(&mut duties, now);
+        writer.grant(LeaseId(99), 1, now, &mut Batch::new()).unwrap();
+        writer.revoke(LeaseId(9), &mut Batch::new()).unwrap();
+        writer.grant(LeaseId(9), 60, now, &mut Batch::new()).unwrap();
+        assert_eq!(
+            revocations(&mut duties, now + Duration::from_secs(1)),
+            [99, 10, 11, 12, 13, 14, 15, 16, 17]
+        );
     }
 
     /// A member can be elected while a snapshot waits to be installed.
@@ -374,7 +404,7 @@ mod tests {
             ttl: 2,
             remaining_ttl: 0,
         };
-        crate::lessor::LeaseWriter::new(lessor.clone()).restore(stored);
+        LeaseWriter::new(lessor.clone()).restore(stored);
         duties.restored(Duration::from_secs(1));
         duties.step(Duration::from_secs(1), &mut Vec::new());
         let left = |now| {
@@ -394,7 +424,7 @@ mod tests {
             ttl: 5,
             remaining_ttl: 0,
         };
-        crate::lessor::LeaseWriter::new(lessor.clone()).restore(stored);
+        LeaseWriter::new(lessor.clone()).restore(stored);
         progress.set_term(api::Term(2));
         progress.set_leader(1);
         duties.step(Duration::ZERO, &mut Vec::new());

@@ -73,8 +73,8 @@ pub const VERSION_INTERVAL: Duration = Duration::from_secs(4);
 pub const LEASE_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of revocations per scan.
 pub const LEASE_SCAN_LIMIT: usize = 500;
-/// A scan also ends with the lease that brings its keys to this number. Deleting them takes up to a tenth of a second.
-pub(crate) const LEASE_SCAN_KEYS: usize = 8_000;
+/// A batch of expired leases ends with the one that brings its keys to this number. Deleting them takes up to 0.1 s.
+pub(crate) const REVOKED_KEYS_PER_BATCH: usize = 8_000;
 /// The interval between checkpoints of a long lease.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// The maximum number of leases in one checkpoint proposal.

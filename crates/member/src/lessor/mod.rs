@@ -182,9 +182,9 @@ impl Lessor {
         Some(self.get(id)?.keys())
     }
 
-    /// `None` if the lease does not exist.
-    pub(crate) fn key_count(&self, id: LeaseId) -> Option<usize> {
-        Some(self.get(id)?.key_count())
+    /// The number of a lease's keys, if it exists and has expired.
+    pub(crate) fn expired_keys(&self, id: LeaseId, now: Duration) -> Option<usize> {
+        self.get(id).filter(|lease| lease.is_expired(now)).map(|lease| lease.key_count())
     }
 
     /// All leases, earliest deadline first.
