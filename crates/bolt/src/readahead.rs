@@ -186,6 +186,27 @@ mod tests {
     }
 
     #[test]
+    fn leaves_are_prefetched_without_being_read() {
+        let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        let mut tx = db.begin_write();
+        let bucket = tx.create_bucket_if_missing(&[b"key"]).unwrap();
+        (0..1000_u32).for_each(|n| tx.put(bucket, &n.to_be_bytes(), &[7; 10_000]).unwrap());
+        tx.commit().unwrap();
+        let (prefetched, missed) = prefetches_and_misses(&db, |tx| {
+            let bucket = tx.root().bucket(b"key").unwrap().unwrap();
+            let keys = Vec::from_iter((0..1000_u32).step_by(10).map(u32::to_be_bytes));
+            let leaves = bucket.leaves().unwrap();
+            assert!(keys.iter().all(|key| leaves.is_cold(key)));
+            keys.iter().for_each(|key| leaves.prefetch(key, 10_000));
+            assert!(keys.iter().all(|key| bucket.get(key).unwrap().is_some()));
+        });
+        assert!(
+            prefetched == 300 && missed < 20,
+            "{missed} cache misses, {prefetched} pages prefetched"
+        );
+    }
+
+    #[test]
     fn long_scans_prefetch_scattered_pages() {
         let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
         for round in 0..20 {
