@@ -342,6 +342,12 @@ impl History for Store {
         }
     }
 
+    fn next_change(&self, ranges: &mut dyn Iterator<Item = crate::index::KeyRange<'_>>, from: i64) -> Option<i64> {
+        /// About as costly as reading one chunk of events from the database.
+        const MAX_VISITS: usize = 10_000;
+        self.inner.core.load().index.next_change(ranges, from, MAX_VISITS)
+    }
+
     fn value_before(&self, key: &[u8], main: i64) -> Option<Bytes> {
         self.checked_value_before(key, main).ok().flatten()
     }

@@ -75,6 +75,12 @@ impl Generations {
         None
     }
 
+    /// The first main revision of a change from `from` on.
+    pub fn next_change(&self, from: i64) -> Option<i64> {
+        let generation = self.list.get(self.list.partition_point(|generation| generation.end() < from))?;
+        Some(generation.revisions[generation.at_or_below(from - 1)].main())
+    }
+
     /// Returns the index of the first generation that survives a compaction at `at` (the length, if none does), and how
     /// many of its revisions are at or below `at`.
     ///

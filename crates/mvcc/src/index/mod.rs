@@ -318,6 +318,36 @@ impl KeyIndex {
         self.state.read().tree.get(key).map_or(Vec::new(), |versions| versions.since(from))
     }
 
+    /// The first main revision from `from` on at which a key in one of the ranges changed, or `i64::MAX` if none did.
+    /// `None` if the ranges and their keys, deleted ones included, are more than `max_visits`.
+    pub(crate) fn next_change(
+        &self,
+        ranges: &mut dyn Iterator<Item = KeyRange<'_>>,
+        from: i64,
+        max_visits: usize,
+    ) -> Option<i64> {
+        let (mut next, mut visits) = (i64::MAX, 0);
+        for range in ranges {
+            visits += 1;
+            let mut visit = |versions: &Versions| {
+                next = next.min(versions.next_change(from).unwrap_or(i64::MAX));
+                visits += 1;
+                visits <= max_visits
+            };
+            if range.until == Until::Single {
+                if let Some(versions) = self.state.read().tree.get(range.from) {
+                    visit(versions);
+                }
+            } else {
+                self.walk(range, None, &mut visit);
+            }
+            if visits > max_visits {
+                return None;
+            }
+        }
+        Some(next)
+    }
+
     /// Starts removing the revisions that are unreadable once `revision` is the compact revision.
     pub fn start_compaction(&self, revision: i64) -> Compaction {
         Compaction {

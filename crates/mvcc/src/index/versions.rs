@@ -357,6 +357,18 @@ impl Versions {
         found
     }
 
+    /// The first main revision of a put or a delete from `from` on.
+    pub(super) fn next_change(&self, from: i64) -> Option<i64> {
+        match self {
+            Versions::Inline { newest, .. }
+            | Versions::Boxed {
+                head: Head { newest, .. }, ..
+            } if newest.main() < from => None,
+            Versions::Inline { .. } => self.to_generations().next_change(from),
+            Versions::Boxed { generations, .. } => generations.next_change(from),
+        }
+    }
+
     pub(super) fn equal(&self, other: &Versions) -> bool {
         self.to_generations() == other.to_generations()
     }

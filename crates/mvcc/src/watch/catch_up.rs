@@ -85,6 +85,8 @@ struct Batch {
     upto: i64,
     /// The store's revision at the last read.
     head: i64,
+    /// The pass's watchers cover too many keys to look up their next change.
+    has_many_keys: bool,
 }
 
 impl WatchHub {
@@ -192,8 +194,12 @@ impl WatchHub {
         if from <= evicted_to {
             drop(event_log);
             let chunk = self.chunk_cache.read(from, evicted_to, history)?;
+            let matched = batch.matched.len();
             chunk.matching(from, &pass.router, &mut |group, event| batch.add(group, event));
             batch.upto = chunk.upto;
+            if batch.matched.len() == matched && batch.upto < evicted_to {
+                batch.skip_to_next_change(pass, history, evicted_to);
+            }
             return Ok(());
         }
         let txns = event_log.read(from, MAX_READ_REVISIONS, MAX_READ_BYTES);
@@ -268,6 +274,19 @@ pub(super) fn yield_lock(state: &mut MutexGuard<'_, State>, done: usize) {
 }
 
 impl Batch {
+    /// Most of Kubernetes' resources have few keys, which rarely change. After a reconnection, each of their watchers
+    /// would read gigabytes of other keys' history.
+    fn skip_to_next_change(&mut self, pass: &Pass, history: &dyn History, last: i64) {
+        if self.has_many_keys {
+            return;
+        }
+        let mut ranges = pass.router.groups().map(|(_, target)| target.range());
+        match history.next_change(&mut ranges, self.upto + 1) {
+            Some(next) => self.upto = last.min(next - 1),
+            None => self.has_many_keys = true,
+        }
+    }
+
     fn add(&mut self, group: u32, event: &Arc<SharedEvent>) {
         self.size += event.size();
         self.matched.push((group, event.clone()));

@@ -40,6 +40,8 @@ use std::time::Duration;
 use api::Revision;
 use bytes::Bytes;
 
+use crate::index::KeyRange;
+
 pub use crate::deprecated::watch::*;
 pub use event::{Event, EventKind, Previous, TxnEvents};
 pub use hub::{WatchHub, WatchMetrics};
@@ -69,6 +71,12 @@ pub trait History {
     /// As [`History::value_before`], but fails if the pair does not match its checksum.
     fn checked_value_before(&self, key: &[u8], main: i64) -> Result<Option<Bytes>, HistoryError> {
         Ok(self.value_before(key, main))
+    }
+    /// The first main revision from `from` on with an event in one of the ranges, or `i64::MAX` if there is none. `None`
+    /// if finding that out would cost more than a scan. A compaction past `from` makes the result invalid.
+    #[doc(hidden)]
+    fn next_change(&self, _ranges: &mut dyn Iterator<Item = KeyRange<'_>>, _from: i64) -> Option<i64> {
+        None
     }
 }
 

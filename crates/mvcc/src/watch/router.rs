@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::intervals::{IntervalTree, UpperBound};
 use super::slots::Slots;
+use crate::index::{KeyRange, Until};
 
 /// A watched key or key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +27,15 @@ impl Target {
             None => key == self.key.as_ref(),
             Some(until) => until.is_above(key),
         }
+    }
+
+    pub fn range(&self) -> KeyRange<'_> {
+        let until = match &self.until {
+            None => Until::Single,
+            Some(UpperBound::Unbounded) => Until::Unbounded,
+            Some(UpperBound::Before(end)) => Until::Before(end),
+        };
+        KeyRange { from: &self.key, until }
     }
 
     /// The `range_end` of a request for this target.

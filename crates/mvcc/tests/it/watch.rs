@@ -11,7 +11,8 @@ use api::pb::etcdserverpb as pb;
 use api::pb::mvccpb::Event;
 use common::{Member, gunzip};
 use compat::protojson;
-use mvcc::watch::{Polled, WatchStream};
+use mvcc::index::KeyRange;
+use mvcc::watch::{History, HistoryError, Polled, WatchStream};
 use mvcc::{StoreOptions, check};
 use prost::Message;
 use serde_json::Value;
@@ -83,9 +84,9 @@ fn server_header() -> pb::ResponseHeader {
     }
 }
 
-fn receive(member: &Member, stream: &WatchStream) -> Vec<pb::WatchResponse> {
+fn receive(history: &dyn History, stream: &WatchStream) -> Vec<pb::WatchResponse> {
     let mut responses = Vec::new();
-    while stream.poll(&member.store, &server_header(), &mut responses).unwrap() == Polled::More {}
+    while stream.poll(history, &server_header(), &mut responses).unwrap() == Polled::More {}
     let decode = |response: &mvcc::watch::RawWatchResponse| {
         let mut bytes = Vec::new();
         response.encode(&server_header(), &mut bytes);
@@ -151,7 +152,7 @@ fn watch_history_matches_etcd() {
                     expand_long_values(&mut expected, &long_values);
                     let expected = expected.as_array().unwrap().iter();
                     let expected: Vec<pb::WatchResponse> = expected.map(|r| from_json("WatchResponse", r)).collect();
-                    let responses = receive(&member, stream.as_ref().unwrap());
+                    let responses = receive(&member.store, stream.as_ref().unwrap());
                     if loose {
                         all.extend(responses.iter().cloned());
                         all_expected.extend(expected.iter().cloned());
@@ -174,4 +175,100 @@ fn watch_history_matches_etcd() {
         "events are batched differently too often: {exact} of {receipts} the same"
     );
     assert_eq!(member.store.watch_hub().metrics().watchers, 0);
+}
+
+/// A store that counts the records read from its database.
+struct Counting<'s>(&'s mvcc::Store, std::cell::Cell<usize>);
+
+impl History for Counting<'_> {
+    fn scan(
+        &self,
+        from: i64,
+        to: i64,
+        visit: &mut dyn FnMut(api::Revision, bool, bytes::Bytes) -> std::ops::ControlFlow<()>,
+    ) -> Result<(), HistoryError> {
+        self.0.scan(from, to, &mut |revision, tombstone, kv| {
+            self.1.set(self.1.get() + 1);
+            visit(revision, tombstone, kv)
+        })
+    }
+
+    fn value_before(&self, key: &[u8], main: i64) -> Option<bytes::Bytes> {
+        self.0.value_before(key, main)
+    }
+
+    fn next_change(&self, ranges: &mut dyn Iterator<Item = KeyRange<'_>>, from: i64) -> Option<i64> {
+        self.0.next_change(ranges, from)
+    }
+}
+
+#[test]
+fn a_watcher_of_quiet_keys_gets_their_events_without_reading_the_others() {
+    const BUSY_WRITES: usize = 2000;
+    let mut member = Member::new();
+    // Each event's revision and key. A deletion of the range makes several.
+    let mut events: Vec<(i64, String)> = Vec::new();
+    let mut live = std::collections::BTreeSet::new();
+    for n in 0..BUSY_WRITES {
+        let put = |key: &str, bytes| pb::PutRequest {
+            key: key.to_owned().into(),
+            value: vec![7; bytes].into(),
+            ..pb::PutRequest::default()
+        };
+        member.writer.put(&put("busy", 10_000), &mut member.lessor).unwrap();
+        if n % 250 == 249 {
+            let all = pb::DeleteRangeRequest {
+                key: "quiet/".into(),
+                range_end: "quiet0".into(),
+                ..pb::DeleteRangeRequest::default()
+            };
+            member.writer.delete_range(&all, &mut member.lessor).unwrap();
+            events.extend(std::mem::take(&mut live).into_iter().map(|key| (member.writer.revision(), key)));
+        } else if n % 125 < 2 {
+            let key = format!("quiet/{}", n % 3);
+            member.writer.put(&put(&key, 1), &mut member.lessor).unwrap();
+            events.push((member.writer.revision(), key.clone()));
+            live.insert(key);
+        }
+        member.finish();
+        member.store.watch_hub().dispatch();
+    }
+    // At the first deletion, whose tombstones are all that the compaction leaves of their keys.
+    let compacted = events.windows(2).find(|pair| pair[0].0 == pair[1].0).unwrap()[0].0;
+    let job = member.writer.compact(compacted).unwrap();
+    member.finish();
+    member.run_compaction(job);
+
+    let starts = events.iter().flat_map(|(revision, _)| [revision - 30, *revision, revision + 1]);
+    for start_revision in starts.filter(|start| *start >= compacted) {
+        for (key, range_end) in [("quiet/", "quiet0"), ("quiet/1", ""), ("quiet/2", "\0"), ("none/", "none0")] {
+            let stream = member.store.watch_hub().open_stream(Arc::new(|| {}));
+            let create = pb::WatchCreateRequest {
+                key: key.into(),
+                range_end: range_end.into(),
+                start_revision,
+                ..pb::WatchCreateRequest::default()
+            };
+            stream.handle(pb::WatchRequest {
+                request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+            });
+            let store = Counting(&member.store, 0.into());
+            let received = receive(&store, &stream).into_iter().flat_map(|response| response.events);
+            let received = received.map(|event| event.kv.unwrap());
+            let received =
+                Vec::from_iter(received.map(|kv| (kv.mod_revision, String::from_utf8(kv.key.into()).unwrap())));
+            let range = KeyRange::of(key.as_bytes(), range_end.as_bytes());
+            let is_expected = |event: &&(i64, String)| event.0 >= start_revision && range.contains(event.1.as_bytes());
+            assert_eq!(
+                received,
+                Vec::from_iter(events.iter().filter(is_expected).cloned()),
+                "{key} from {start_revision}"
+            );
+            assert!(
+                store.1.get() < BUSY_WRITES / 4,
+                "{key} from {start_revision}: {} records read",
+                store.1.get()
+            );
+        }
+    }
 }
