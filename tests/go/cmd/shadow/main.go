@@ -110,14 +110,18 @@ func diverging(t *trial) {
 	t.underLoad("diverging", func() {
 		t.put("canary", "the-original-value")
 		t.awaitAgreement(t.comparisons("agreed") + 2)
-		t.shadow.Stop()
-		// Without its checksums, the shadow takes the changed value for good data.
-		database := filepath.Join(t.shadow.DataDir, "member/snap/db")
-		changed := strings.ReplaceAll(string(must(os.ReadFile(database))), "the-original-value", "the-diverged-value")
-		check(os.WriteFile(database, []byte(changed), 0o600) == nil, "cannot change the database")
-		check(os.Remove(filepath.Join(t.shadow.DataDir, "member/checksums")) == nil, "the shadow has no checksums")
-		t.shadow.Start()
-		t.awaitShadow()
+		await("the shadow runs on changed data", func() bool {
+			t.shadow.Stop()
+			// Without its checksums, the shadow takes the changed value for good data.
+			database := filepath.Join(t.shadow.DataDir, "member/snap/db")
+			changed := strings.ReplaceAll(string(must(os.ReadFile(database))), "the-original-value", "the-diverged-value")
+			check(os.WriteFile(database, []byte(changed), 0o600) == nil, "cannot change the database")
+			check(os.Remove(filepath.Join(t.shadow.DataDir, "member/checksums")) == nil, "the shadow has no checksums")
+			t.shadow.Start()
+			t.awaitShadow()
+			// If it was away for long, a snapshot from the leader has undone the change.
+			return metric(t.shadow, "etcd_network_snapshot_receive_success") == 0
+		})
 		t.restartVoter()
 		t.compact()
 		t.compact()
