@@ -90,7 +90,10 @@ impl Committer {
     /// to commit, so that the rewrite ends.
     #[doc(hidden)]
     pub fn continue_checksum_rewrite(&mut self) {
-        if let Some(journal) = self.slot.load().journal().filter(|_| !self.failed) {
+        if self.failed {
+            return;
+        }
+        if let Some(journal) = self.slot.load().journal() {
             journal.lock().continue_rewrite();
         }
     }
