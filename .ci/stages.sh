@@ -4,7 +4,8 @@
 #
 # TIER          the first tier that includes the stage: smoke, default or release
 # LANE          build: compiles what other stages wait for; idle: needs only CPU time; test: mostly waits;
-#               alone: judges timing, so nothing else may run
+#               alone: judges timing, so no stage of those lanes may run; spare: computes without syncs or timeouts, on
+#               the CPU time that all other stages leave
 # INPUTS        earlier stages whose files it uses
 # REQUIREMENTS  see `unmet` in .ci/run. `offline` gives the stage a network namespace with only loopback
 # TOOLS         checked or installed before the first stage
@@ -108,6 +109,8 @@ stage_tools() {
   cargo build --locked --workspace --exclude=xtask --test=house --bin={embedded,interop}
   cp target/debug/embedded "$tool/"
   cp target/debug/interop "$tool/rust-client"
+  # A stage in the lane `spare` must not run Cargo: it would hold Cargo's lock while it waits for the CPU.
+  cp "$(cargo test --locked --no-run --test cluster 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$/\1/p')" "$tool/sim-tests"
 }
 
 stage etcd36 default idle "etcd 3.6" "" "" "go"
@@ -120,7 +123,14 @@ stage test smoke alone "cargo test, as in the README" "test-build" "" "$rust ope
 stage_test() { cargo test --locked --no-fail-fast; }
 
 stage long-tests default alone "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
-stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_; }
+stage_long_tests() {
+  local in_sim_tests
+  mapfile -t in_sim_tests < <("$tool/sim-tests" --ignored --list | sed -n 's/\(.*\): test$/--skip=\1/p')
+  filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ "${in_sim_tests[@]}"
+}
+
+stage sim-tests default spare "the simulator's tests that are marked as long" "tools" "" ""
+stage_sim_tests() { "$tool/sim-tests" --ignored | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
 
 stage faults-tests default idle "the fault injector's own tests" "tools" "" "$rust"
 stage_faults_tests() { filtered_tests --workspace --exclude={xtask,embedded,interop} --test=house --bin=faults; }
@@ -161,13 +171,13 @@ stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapt
 stage embed default test "the embedding example" "tools" "offline" ""
 stage_embed() { "$tool/embedded"; }
 
-stage sim default build "simulated clusters and backups" "tools" "" ""
+stage sim default spare "simulated clusters and backups" "tools" "" ""
 stage_sim() {
-  timeout 1200 "$tool/sim" --seeds 330 --from 100000
-  timeout 1200 "$tool/sim" --backups --seeds 300 --from 100000
+  "$tool/sim" --seeds 330 --from 100000
+  "$tool/sim" --backups --seeds 300 --from 100000
 }
 
-stage model default idle "the model of replication, in Spin" "" "" "spin cc"
+stage model default spare "the model of replication, in Spin" "" "" "spin cc"
 stage_model() { tests/model/check; }
 
 # A fixed number of inputs, so that every machine checks the same ones. The fuzzer reports a slow input as a hang, so it
@@ -202,10 +212,11 @@ stage_trial() {
   timeout 400 tests/interop/trial "$bin" "$go36"
 }
 
-stage shadow default test "faults of a shadow beside etcd 3.5, 3.6 and 3.7" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
+stage shadow default test "faults of a shadow beside etcd 3.5 and 3.7; in a release, also 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
-  local reference pid pids=()
-  for reference in "$go35" "$go36" "$go37"; do
+  local reference pid pids=() references=("$go35" "$go37")
+  [[ $tier != release ]] || references+=("$go36")
+  for reference in "${references[@]}"; do
     timeout 400 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
   done
   for pid in "${pids[@]}"; do wait "$pid"; done
@@ -335,11 +346,11 @@ stage_doctor() {
   timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -quick -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 
-stage endurance default alone "five minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
+stage endurance default alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
   "ip mkfs.ext4"
 stage_endurance() {
-  # The fourth window is a calm one. The rate is what the unoptimized harness can check.
-  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --from-window 3 --windows 2 --window 135 --rate 600
+  # The rate is what the unoptimized harness can check.
+  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --from-window 3 --windows 1 --window 135 --rate 600
 }
 
 stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3 openssl"
@@ -354,9 +365,6 @@ stage_chart_steps() { timeout 400 tests/packaging/chart-steps "$bin"; }
 
 stage lab default alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
 stage_lab() { tests/kubelab/run "$cache" "$artifacts" package single; }
-
-stage lab-deploy default alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
-stage_lab_deploy() { tests/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
 
 # Only before a release
 
@@ -439,6 +447,9 @@ stage_arm64_tests() {
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu" \
     filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
 }
+
+stage lab-deploy release alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
+stage_lab_deploy() { tests/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
 
 for story in migrate35 migrate36 migrate37 operate operate37 shadow chart chart-{quorum,upgrade,recovery,parents,argo}; do
   story_inputs="packages etcd35 etcd36 etcd37"

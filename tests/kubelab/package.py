@@ -24,7 +24,8 @@ def check_process_one(host):
 def install(host):
     """Also waits for the job that the package starts in the background."""
     host.run("dpkg --install /lab/release/etcd-server_*.deb")
-    until("the package's job", lambda: not host.run("pgrep -f 'etcd-server[.]postinst|deb-systemd-[i]nvoke|^systemctl .*start'", check=False))
+    # While a process replaces its program, it has no command line, and pgrep matches the first 15 characters of its name.
+    until("the package's job", lambda: not host.run("pgrep -f 'etcd-server[.]pos|deb-systemd-[i]nv|[s]ystemctl'", check=False))
 
 
 def check_unconfigured(host):
@@ -39,14 +40,14 @@ def check_upgrade_and_removal(host):
     """The host's member is enabled and running, before and after."""
     before = unit(host, "MainPID")
     install(host)
-    assert unit(host, "ActiveState") == ["active"] and unit(host, "MainPID") != before, "an upgrade restarts a running member"
+    until("an upgrade restarts a running member", lambda: unit(host, "MainPID") != before and unit(host, "ActiveState") == ["active"], 60)
     host.run("systemctl stop etcd")
     install(host)
     assert unit(host, "ActiveState") == ["inactive"], "an upgrade leaves a stopped member stopped"
     host.run("systemctl start etcd; dpkg --remove etcd-server")
     assert not host.run("pgrep -x etcd", check=False), "a removal stops the member"
     install(host)
-    assert unit(host, "ActiveState") == ["active"], "an installation after a removal starts an enabled member"
+    until("an installation after a removal starts an enabled member", lambda: unit(host, "ActiveState") == ["active"], 60)
 
 
 def package(lab, *_):
