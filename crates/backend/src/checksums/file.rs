@@ -11,7 +11,7 @@ use bolt::{Announcement, Db, UsedPages};
 use world::{DynDisk, OpenMode};
 
 use super::Checksums;
-use super::frame::{Frame, Frames, Reader};
+use super::frame::{Frame, Frames, HEADER_1, Reader};
 use super::rewrite::{GradualRewrite, Rewrite, Rewritten, Size, last_commit};
 use super::table::{Entry, Position, Table};
 
@@ -176,10 +176,17 @@ impl Journal {
     /// Makes the next startup scan the database.
     pub fn require_scan(&mut self) {
         self.rewrite = None;
-        let disowned = self.open.as_mut().map_or(Ok(()), Frames::disown_outlines);
-        // After a failed write, the file is closed, but can still describe the last commit.
-        let has_failed = disowned.is_err() || self.open.is_none() && self.commits_until_retry > 0;
-        if has_failed && !self.is_retired {
+        let disowned = match &mut self.open {
+            Some(open) => open.disown_outlines(),
+            // After a failed write, the file is closed, but can still describe the last commit. Its checksums must stay:
+            // new ones would be computed from the damaged database.
+            None if self.commits_until_retry > 0 && !self.is_retired => {
+                let file = self.disk.open(&self.options.path, OpenMode::ReadWrite);
+                file.and_then(|file| file.write_at(HEADER_1, 0))
+            }
+            None => Ok(()),
+        };
+        if disowned.is_err() && !self.is_retired {
             // A full or failing disk may still remove a file.
             let _ = remove(&self.disk, &self.options.path);
         }
@@ -264,7 +271,7 @@ impl Journal {
         if is_due && self.rewrite.is_none() && !self.is_retired {
             match self.open.as_ref().filter(|open| open.has_outlines) {
                 Some(open) => self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(db, true), open, sums, db)),
-                // Only the file had the outlines. The checksums alone are a fifth of its size, and come from memory.
+                // Only the file had the outlines. The checksums alone are much smaller, and come from memory.
                 None => {
                     let mut rewrite = self.begin_rewrite(db, false);
                     sums.table.entries().for_each(|entry| rewrite.add(entry, |_| {}));

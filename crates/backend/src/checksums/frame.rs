@@ -12,7 +12,7 @@ use super::table::{Entry, Position};
 /// The name of the format, and its version.
 const HEADER: &[u8] = b"quorate-checksums 2\n";
 /// Version 1 promises no outlines and no pages.
-const HEADER_1: &[u8] = b"quorate-checksums 1\n";
+pub(super) const HEADER_1: &[u8] = b"quorate-checksums 1\n";
 /// A frame begins with its length and its CRC.
 const FRAME_HEAD_BYTES: usize = 12;
 const ENTRY_BYTES: usize = 20;

@@ -259,7 +259,10 @@ fn damage_during_a_rewrite_or_after_a_failed_one_makes_the_next_startup_scan() {
         file.write_at(b"x", place as u64 + 11).unwrap();
         assert!(opened.backend.view().keys().unwrap().get(at(newest)).is_err());
         (0..10).for_each(|_| opened.committer.continue_checksum_rewrite());
-        assert!(!open_with(&disk.kill(), 0, long_outline).unwrap().backend.is_unscanned());
+        let reopened = open_with(&disk.kill(), 0, long_outline).unwrap();
+        assert!(!reopened.backend.is_unscanned());
+        // Checksums that are computed from this database would accept the damage.
+        assert_eq!(reopened.backend.rebuilt_checksums(), None);
     }
 }
 
