@@ -185,7 +185,7 @@ impl Duties {
             && let Some((_, id)) = self.expired.pop_first()
         {
             // While it waited, the lease may have been revoked and granted again, or restarted by an election.
-            let Some(count) = self.lessor.expired_keys(LeaseId(id), now) else {
+            let Some(count) = self.lessor.begin_revocation(LeaseId(id), now) else {
                 continue;
             };
             (keys, self.revoking) = (keys + count, Some(LeaseId(id)));
@@ -391,6 +391,20 @@ mod tests {
             revocations(&mut duties, now + Duration::from_secs(1)),
             [99, 10, 11, 12, 13, 14, 15, 16, 17]
         );
+    }
+
+    /// A client could grant the same ID again between two revocations, and the second would delete its new lease.
+    #[test]
+    fn a_revocation_that_waited_is_not_repeated_while_it_is_in_flight() {
+        let ((mut duties, mut writer), found) = (with_large_leases(), Duration::from_secs(10));
+        let retry = found + Duration::from_secs(3);
+        for id in revocations(&mut duties, found) {
+            writer.revoke(LeaseId(id), &mut Batch::new()).unwrap();
+        }
+        assert_eq!(revocations(&mut duties, retry - LEASE_SCAN_INTERVAL), Vec::from_iter(9..=16));
+        assert_eq!(revocations(&mut duties, retry), Vec::from_iter(17..=20));
+        // A proposal can be lost.
+        assert_eq!(revocations(&mut duties, retry + (retry - found)), Vec::from_iter(9..=16));
     }
 
     /// A member can be elected while a snapshot waits to be installed.

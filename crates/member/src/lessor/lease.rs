@@ -32,8 +32,10 @@ pub(super) struct Lease {
     /// Nanoseconds since the process started.
     deadline: AtomicU64,
     revoked: AtomicBool,
-    /// The lease has expired here, and its revocation was proposed.
+    /// The lease has expired here, and its revocation was proposed, or is about to be.
     revocation_proposed: AtomicBool,
+    /// When the last revocation was proposed, or 0.
+    revocation_began: AtomicU64,
     keys: Mutex<BTreeSet<Arc<[u8]>>>,
 }
 
@@ -47,6 +49,7 @@ impl Lease {
             deadline: AtomicU64::new(NEVER),
             revoked: AtomicBool::new(false),
             revocation_proposed: AtomicBool::new(false),
+            revocation_began: AtomicU64::new(0),
             keys: Mutex::default(),
         }
     }
@@ -137,6 +140,16 @@ impl Lease {
 
     pub fn mark_revocation_proposed(&self) {
         self.revocation_proposed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns false if a revocation since the deadline began less than `retry` ago, and so may still be in flight.
+    pub fn begin_revocation(&self, now: Duration, retry: Duration) -> bool {
+        let began = self.revocation_began.load(Ordering::Relaxed);
+        if began >= self.deadline() && now < Duration::from_nanos(began) + retry {
+            return false;
+        }
+        self.revocation_began.store(nanos(now), Ordering::Relaxed);
+        true
     }
 
     pub fn attach(&self, key: Arc<[u8]>) {

@@ -187,6 +187,14 @@ impl Lessor {
         self.get(id).filter(|lease| lease.is_expired(now)).map(|lease| lease.key_count())
     }
 
+    /// The same, if the caller should propose the lease's revocation now. Two in flight could delete a lease that a
+    /// client has granted with the same ID between them.
+    pub(crate) fn begin_revocation(&self, id: LeaseId, now: Duration) -> Option<usize> {
+        let lease = self.get(id)?;
+        let has_begun = lease.is_expired(now) && lease.begin_revocation(now, self.inner.config.revoke_retry);
+        has_begun.then(|| lease.key_count())
+    }
+
     /// All leases, earliest deadline first.
     pub fn leases(&self) -> Vec<LeaseId> {
         let mut all: Vec<(u64, i64)> = Vec::with_capacity(self.len());
