@@ -20,7 +20,7 @@ const (
 
 // list reads a prefix in pages, and returns the revision of all of them.
 func list(ctx context.Context, client *clientv3.Client, prefix string, visit func(*clientv3.GetResponse), options ...clientv3.OpOption) (revision int64, err error) {
-	options = append(options, clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)), clientv3.WithLimit(pageKeys))
+	options = append([]clientv3.OpOption{clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)), clientv3.WithLimit(pageKeys)}, options...)
 	for from := prefix; ; {
 		page, err := client.Get(ctx, from, append(options, clientv3.WithRev(revision))...)
 		if err != nil {

@@ -53,6 +53,9 @@ func newCluster(r run, size int) *cluster {
 			m.Wrapper = []string{delays, "--fsync-only"}
 		}
 		m.Flags = []string{"--quota-backend-bytes=17179869184"}
+		if r.has("early-commit") && r.isOurs() {
+			m.Flags = append(m.Flags, "--feature-gates=EarlyCommit=true")
+		}
 		for _, flag := range r.flags {
 			m.Flags = append(m.Flags, strings.ReplaceAll(flag, "NAME", m.Name))
 		}
@@ -98,4 +101,18 @@ func (c *cluster) restart(m *member) float64 {
 	took := time.Since(start)
 	m.client = c.connect(m)
 	return took.Seconds()
+}
+
+// swapForLearner removes a member, adds a learner, and returns the learner's ID.
+func swapForLearner(client *clientv3.Client, removed uint64, peerURL string) (added uint64) {
+	// A leader accepts changes once its members have been connected for 5 s.
+	await("the removal", func() bool { _, err := client.MemberRemove(background, removed); return err == nil })
+	await("the addition", func() bool {
+		response, err := client.MemberAddAsLearner(background, []string{peerURL})
+		if err == nil {
+			added = response.Member.ID
+		}
+		return err == nil
+	})
+	return added
 }

@@ -155,12 +155,7 @@ func replace(r run) []figure {
 	fresh := &member{Member: c.Add(old.Binary)}
 	fresh.Name, fresh.DataDir, fresh.Flags = old.Name, old.DataDir, append(old.Flags, "--initial-cluster-state=existing")
 	fresh.Relay.LimitTotal(r.number("link") * 1e6)
-	// A leader accepts changes once its members have been connected for 5 s.
-	await("the removal", func() bool { _, err := leader.client.MemberRemove(background, id); return err == nil })
-	await("the addition", func() bool {
-		_, err := leader.client.MemberAddAsLearner(background, []string{fresh.PeerURL})
-		return err == nil
-	})
+	swapForLearner(leader.client, id, fresh.PeerURL)
 
 	replacing, done := context.WithCancel(background)
 	var updates latencies

@@ -16,7 +16,7 @@ import (
 
 var (
 	etcdDir       = flag.String("go", "", "directory with etcd's binaries; without it, only Quorate runs")
-	quorateDir    = flag.String("ours", "", "directory with Quorate's binaries")
+	quorateDir    = flag.String("ours", "", "directory with Quorate's binaries; without it, only etcd runs")
 	wrapper       = flag.String("production", "", "the binary of tests/production; by default the one in -ours")
 	kubernetesDir = flag.String("kubernetes", "", "directory with the control plane's binaries, kwok, and its stages.yaml")
 	rounds        = flag.Int("rounds", 5, "runs of each scenario on each side")
@@ -27,7 +27,7 @@ var (
 	overheadFor   = flag.Duration("overhead", 0, "instead of scenarios, measure what quotas and the audit log cost, with this much load on each per round")
 )
 
-const usage = `usage: bench [-go DIR] -ours DIR [FLAG...] SCENARIO[,OPTION...]...
+const usage = `usage: bench [-go DIR] [-ours DIR] [FLAG...] SCENARIO[,OPTION...]...
        bench -ours DIR -overhead DURATION [FLAG...]
 
 Scenarios, with their default options:
@@ -72,9 +72,10 @@ Kinds of growth, with their default size:
   catch-up 10000                             a follower that missed writes restarts under load
 
 Options of every scenario:
-  tls         mTLS for clients and peers
-  fsync       every fsync takes 2 ms longer
-  production  both, and a 2 ms round trip between members
+  tls           mTLS for clients and peers
+  fsync         every fsync takes 2 ms longer
+  production    both, and a 2 ms round trip between members
+  early-commit  Quorate runs with the feature gate EarlyCommit
 `
 
 // A figure is one measurement of one run.
@@ -158,7 +159,7 @@ func parse(argument string) (measure func(run) []figure, options map[string]stri
 		number, err := strconv.ParseFloat(value, 64)
 		isNumber := options[name] != "" && err == nil && number > 0 && (name == "scale" || strings.Trim(value, "0123456789") == "")
 		isVerify := word == "verify" && words[0] == "kubernetes"
-		if !isNumber && !isVerify && !slices.Contains([]string{"tls", "fsync", "production"}, word) {
+		if !isNumber && !isVerify && !slices.Contains([]string{"tls", "fsync", "production", "early-commit"}, word) {
 			refuse(fmt.Sprintf("invalid option %s of %s", word, words[0]))
 		}
 		options[name] = value
@@ -198,8 +199,11 @@ func main() {
 		overhead(*overheadFor)
 		return
 	}
-	if *quorateDir == "" || flag.NArg() == 0 || *rounds < 1 || *chartFile != "" && *etcdDir == "" {
-		refuse("-ours, a scenario and at least one round are required, and -go for a chart")
+	if *quorateDir+*etcdDir == "" || flag.NArg() == 0 || *rounds < 1 {
+		refuse("-go or -ours, a scenario and at least one round are required")
+	}
+	if *chartFile != "" && (*etcdDir == "" || *quorateDir == "") {
+		refuse("a chart needs both -go and -ours")
 	}
 	for _, argument := range expand(flag.Args()) {
 		parse(argument)
@@ -229,11 +233,12 @@ func compare(argument string) (rows []row) {
 	for round := range *rounds {
 		for turn := range 2 {
 			side := (round + turn) % 2
-			if side == 0 && *etcdDir == "" {
+			binaries := []string{*etcdDir, *quorateDir}[side]
+			if binaries == "" {
 				continue
 			}
 			progress("%s, round %d, %s", argument, round+1, sides[side].name)
-			for _, figure := range inNewDirectory(measure, run{binaries: []string{*etcdDir, *quorateDir}[side], options: options}) {
+			for _, figure := range inNewDirectory(measure, run{binaries: binaries, options: options}) {
 				n := slices.IndexFunc(rows, func(r row) bool { return r.name == figure.name })
 				if n < 0 {
 					n, rows = len(rows), append(rows, row{name: figure.name})

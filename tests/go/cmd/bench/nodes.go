@@ -122,7 +122,7 @@ func outages(r run) []figure {
 		t.sleepUntil(50)
 		follower := (t.leader() + 1) % apiServers
 		id := must(t.admin.Status(background, t.members[follower].ClientURL)).Header.MemberId
-		incident("replacement", follower, func(m *member) { t.replaceMember(m, id, t.members[(follower+1)%apiServers].client) })
+		incident("replacement", follower, func(m *member) { replaceMember(m, id, t.members[(follower+1)%apiServers].client) })
 	})
 	stopLags()
 	t.verify(t.admin)
@@ -134,17 +134,9 @@ func outages(r run) []figure {
 }
 
 // replaceMember starts a stopped member again with an empty directory and a new ID, as a learner, and promotes it.
-func (c *cluster) replaceMember(m *member, id uint64, other *clientv3.Client) {
+func replaceMember(m *member, id uint64, other *clientv3.Client) {
 	check(os.RemoveAll(m.DataDir) == nil, "cannot remove %s", m.DataDir)
-	// A leader accepts changes once its members have been connected for 5 s.
-	await("the removal", func() bool { _, err := other.MemberRemove(background, id); return err == nil })
-	await("the addition", func() bool {
-		added, err := other.MemberAddAsLearner(background, []string{m.PeerURL})
-		if err == nil {
-			id = added.Member.ID
-		}
-		return err == nil
-	})
+	id = swapForLearner(other, id, m.PeerURL)
 	m.Flags = append(m.Flags, "--initial-cluster-state=existing")
 	m.Start()
 	await("the promotion", func() bool {

@@ -12,23 +12,17 @@ const heldLeases = 1000
 
 // verifyList reads a prefix in pages at one revision. It must hold exactly the acknowledged keys, each at least as new as that.
 func verifyList(client *clientv3.Client, prefix string, acknowledged map[string]int64) {
-	var revision int64
-	for from, more := prefix, true; more; {
-		page := must(client.Get(background, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)),
-			clientv3.WithLimit(500), clientv3.WithRev(revision)))
-		if revision == 0 {
-			revision = page.Header.Revision
-		}
+	var newest int64
+	revision := must(list(background, client, prefix, func(page *clientv3.GetResponse) {
 		for _, kv := range page.Kvs {
 			known, expected := acknowledged[string(kv.Key)]
 			check(expected, "the list has an unknown or repeated key %s", kv.Key)
-			check(known <= kv.ModRevision && kv.ModRevision <= revision,
-				"the list at revision %d has %s at %d, but %d was acknowledged", revision, kv.Key, kv.ModRevision, known)
+			check(known <= kv.ModRevision, "the list has %s at %d, but %d was acknowledged", kv.Key, kv.ModRevision, known)
 			delete(acknowledged, string(kv.Key))
-			from = string(kv.Key) + "\x00"
+			newest = max(newest, kv.ModRevision)
 		}
-		more = page.More
-	}
+	}, clientv3.WithLimit(500)))
+	check(newest <= revision, "the list at revision %d has an object of revision %d", revision, newest)
 	check(len(acknowledged) == 0, "the list at revision %d lacks %d objects", revision, len(acknowledged))
 }
 
