@@ -1,0 +1,157 @@
+"""Turns the output of the runs of `measure` into the Markdown tables of the manual."""
+
+import math
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+
+class Cells(NamedTuple):
+    etcd: str
+    quorate: str
+    ratio: str
+
+
+# The rows that the command `bench` has printed, by the name of their figure.
+Figures = dict[str, Cells]
+
+LOAD_FIGURES = [
+    "writes per second",
+    "written (MB/s)",
+    "failed writes",
+    "median write (ms)",
+    "p99 write (ms)",
+    "longest write (ms)",
+    "p99 get (ms)",
+    "start of an API server (s)",
+    "compactions",
+    "longest compaction (s)",
+    "checksum rewrites",
+    "lost leases",
+    "elections",
+    "step asides",
+    "leadership transfers",
+    "peak anonymous memory (MiB)",
+    "later peak memory, relative to the first period",
+    "CPU per member (cores)",
+    "CPU of the load generator (cores)",
+    "idle CPU (cores)",
+    "p99 delay in the load generator (ms)",
+]
+# The share of its requests that the run of 30,000 nodes sends.
+PACE = 0.4
+THREAD = re.compile(r"CPU of the leader's thread (`.*`) \(%\)")
+
+
+def parse(output: str) -> Figures:
+    rows = [[cell.strip() for cell in line.split("|")] for line in output.splitlines() if line.startswith("| `")]
+    return {row[2]: Cells(*row[3:6]) for row in rows}
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]], labels: int = 1) -> str:
+    def line(cells: Sequence[str]) -> str:
+        grouped = [f"{int(cell):,}" if cell.isdigit() else cell for cell in cells]
+        return f"| {' | '.join(grouped)} |\n"
+
+    return line(header) + line(["---"] * labels + ["---:"] * (len(header) - labels)) + "".join(map(line, rows))
+
+
+def rounded(value: float) -> str:
+    """Two significant digits."""
+    return f"{float(f'{value:.2g}'):g}"
+
+
+def compared(figures: Figures) -> str:
+    return table(["figure", "etcd", "Quorate", "ratio"], ([name, *cells] for name, cells in figures.items()))
+
+
+def loads(runs: dict[str, Figures]) -> str:
+    columns = {"etcd, 5,000": "5000-etcd", "Quorate, 5,000": "5000", "Quorate, 5,000 at 50%": "5000-half", "Quorate, 30,000 at 40%": "30000"}
+
+    def cell(run: str, name: str) -> str:
+        # etcd lacks some of Quorate's mechanisms, and a short run has no later period.
+        cells = runs[run].get(name, Cells("", "", ""))
+        return cells.etcd or cells.quorate
+
+    return table(["figure", *columns], ([name, *(cell(run, name) for run in columns.values())] for name in LOAD_FIGURES))
+
+
+def sizing(runs: dict[str, Figures]) -> str:
+    def row(nodes: str, pace: float) -> list[str]:
+        value = {name: float(cells.quorate) for name, cells in runs[nodes].items()}
+        rates = ["writes per second", "CPU per member (cores)", "disk writes per member (MB/s)", "sent by the leader (MB/s)"]
+        database_gib = value["largest database (MB)"] * 1e6 / 2**30
+        return [
+            nodes,
+            *(rounded(value[name] / pace) + ("" if pace == 1 else "\\*") for name in rates),
+            rounded(value["peak anonymous memory (MiB)"]),
+            rounded(value["largest database (MB)"] / 1000),
+            rounded(value["largest data directory (MB)"] / 1000),
+            str(max(2, 2 ** math.ceil(math.log2(2 * database_gib)))),
+        ]
+
+    header = ["nodes", "writes per second", "CPU (cores)", "disk writes (MB/s)", "sent by the leader (MB/s)"]
+    header += ["anonymous memory (MiB)", "database (GB)", "data directory (GB)", "quota to set (GiB)"]
+    return table(header, [*(row(nodes, 1) for nodes in ("100", "500", "1000", "5000")), row("30000", PACE)], labels=0)
+
+
+def threads(runs: dict[str, Figures]) -> str:
+    def cells(run: Figures, name: str) -> list[str]:
+        if name not in run:
+            return ["", ""]
+        percent = float(run[name].quorate)
+        return [rounded(percent), rounded(float(run["writes per second"].quorate) * 100 / percent)]
+
+    three, one = runs["5000"], runs["30000"]
+    busy = sorted({name for run in (three, one) for name in run if THREAD.match(name) and float(run[name].quorate) >= 1})
+    header = ["thread", "5,000: busy (%)", "fills a core at (writes/s)", "30,000: busy (%)", "fills a core at (writes/s)"]
+    return table(header, ([THREAD.sub(r"\1", name), *cells(three, name), *cells(one, name)] for name in busy))
+
+
+def distant(default: Figures, early: Figures) -> str:
+    rows = ([name, cells.etcd, cells.quorate, early[name].quorate] for name, cells in default.items())
+    return table(["request", "etcd", "Quorate", "Quorate with `EarlyCommit`"], rows)
+
+
+def failover(output: str) -> str:
+    found = re.findall(r"== (\w+) (\w+)\ngap: median (\d+) ms, .* maximum (\d+) ms\nputs: (\d+) of (\d+) failed", output)
+    if len(found) != output.count("== "):
+        raise ValueError(f"cannot read the output of failover:\n{output}")
+    rows = (
+        [{"kill": "killed", "freeze": "frozen"}[fault], server, median, maximum, rounded(100 * int(failed) / int(total))]
+        for fault, server, median, maximum, failed, total in found
+    )
+    return table(["leader", "server", "median gap (ms)", "maximum gap (ms)", "failed puts (%)"], rows, labels=2)
+
+
+def shadow(output: str) -> str:
+    found = re.findall(r"(p\d+) of puts at the leader: (\S+) ms without a shadow, (\S+) ms with one \((\S+)x\)", output)
+    if not found:
+        raise ValueError(f"cannot read the output of shadow:\n{output}")
+    return table(["latency", "without a shadow (ms)", "with one (ms)", "ratio"], found)
+
+
+def calibration(figures: Figures) -> str:
+    subjects = ["node and minute", "started pod", "deleted pod"]
+    names = dict.fromkeys(name.partition(" per ")[0] for name in figures if " per " in name)
+    rows = ([name, *(figures.get(f"{name} per {subject}", Cells("", "", "")).etcd for subject in subjects)] for name in names)
+    return table(["figure", *(f"per {subject}" for subject in subjects)], rows)
+
+
+def render(results: dict[str, str]) -> dict[str, str]:
+    runs = {name: parse(output) for name, output in results.items()}
+    incidents = [name for name in runs["outages"] if ": " in name or "backup" in name]
+    return {
+        "loads": loads(runs),
+        "outages": table(["figure", "Quorate"], ([name, runs["outages"][name].quorate] for name in incidents)),
+        "threads": threads(runs),
+        "calibration": calibration(runs["calibrate"]),
+        # The chart shows the latency at each rate.
+        "capacity": compared({name: cells for name, cells in runs["capacity"].items() if not name.startswith("p99 update at")}),
+        "light": compared(runs["light"]),
+        "distant": distant(runs["distant"], runs["distant-early"]),
+        "failover": failover(results["failover"]),
+        "large": compared(runs["crash"] | runs["backup"]),
+        "shadow": shadow(results["shadow"]),
+        "sizing": sizing(runs),
+    }
