@@ -15,6 +15,7 @@ class Cells(NamedTuple):
 # The rows that the command `bench` has printed, by the name of their figure.
 Figures = dict[str, Cells]
 
+ABSENT = Cells("", "", "")
 LOAD_FIGURES = [
     "writes per second",
     "written (MB/s)",
@@ -38,8 +39,8 @@ LOAD_FIGURES = [
     "idle CPU (cores)",
     "p99 delay in the load generator (ms)",
 ]
-# The share of its requests that the run of 30,000 nodes sends.
-PACE = 0.4
+# Each row of the sizing table has its run, and the share of the requests which that run sends.
+SIZES = {"100": ("100", 1.0), "500": ("500", 1.0), "1000": ("1000", 1.0), "5000": ("5000-half", 0.5), "30000": ("30000", 0.4)}
 THREAD = re.compile(r"CPU of the leader's thread (`.*`) \(%\)")
 
 
@@ -66,19 +67,18 @@ def compared(figures: Figures) -> str:
 
 
 def loads(runs: dict[str, Figures]) -> str:
-    columns = {"etcd, 5,000": "5000-etcd", "Quorate, 5,000": "5000", "Quorate, 5,000 at 50%": "5000-half", "Quorate, 30,000 at 40%": "30000"}
-
-    def cell(run: str, name: str) -> str:
+    def row(name: str) -> list[str]:
         # etcd lacks some of Quorate's mechanisms, and a short run has no later period.
-        cells = runs[run].get(name, Cells("", "", ""))
-        return cells.etcd or cells.quorate
+        full, half, largest = (runs[run].get(name, ABSENT) for run in ("5000", "5000-half", "30000"))
+        return [name, full.etcd, full.quorate, half.quorate, largest.quorate]
 
-    return table(["figure", *columns], ([name, *(cell(run, name) for run in columns.values())] for name in LOAD_FIGURES))
+    return table(["figure", "5,000: etcd", "5,000: Quorate", "5,000 at 50%: Quorate", "30,000 at 40%: Quorate"], map(row, LOAD_FIGURES))
 
 
 def sizing(runs: dict[str, Figures]) -> str:
-    def row(nodes: str, pace: float) -> list[str]:
-        value = {name: float(cells.quorate) for name, cells in runs[nodes].items()}
+    def row(nodes: str) -> list[str]:
+        run, pace = SIZES[nodes]
+        value = {name: float(cells.quorate) for name, cells in runs[run].items()}
         rates = ["writes per second", "CPU per member (cores)", "disk writes per member (MB/s)", "sent by the leader (MB/s)"]
         database_gib = value["largest database (MB)"] * 1e6 / 2**30
         return [
@@ -92,7 +92,7 @@ def sizing(runs: dict[str, Figures]) -> str:
 
     header = ["nodes", "writes per second", "CPU (cores)", "disk writes (MB/s)", "sent by the leader (MB/s)"]
     header += ["anonymous memory (MiB)", "database (GB)", "data directory (GB)", "quota to set (GiB)"]
-    return table(header, [*(row(nodes, 1) for nodes in ("100", "500", "1000", "5000")), row("30000", PACE)], labels=0)
+    return table(header, map(row, SIZES), labels=0)
 
 
 def threads(runs: dict[str, Figures]) -> str:
@@ -102,7 +102,7 @@ def threads(runs: dict[str, Figures]) -> str:
         percent = float(run[name].quorate)
         return [rounded(percent), rounded(float(run["writes per second"].quorate) * 100 / percent)]
 
-    three, one = runs["5000"], runs["30000"]
+    three, one = runs["5000-half"], runs["30000"]
     busy = sorted({name for run in (three, one) for name in run if THREAD.match(name) and float(run[name].quorate) >= 1})
     header = ["thread", "5,000: busy (%)", "fills a core at (writes/s)", "30,000: busy (%)", "fills a core at (writes/s)"]
     return table(header, ([THREAD.sub(r"\1", name), *cells(three, name), *cells(one, name)] for name in busy))
@@ -134,7 +134,7 @@ def shadow(output: str) -> str:
 def calibration(figures: Figures) -> str:
     subjects = ["node and minute", "started pod", "deleted pod"]
     names = dict.fromkeys(name.partition(" per ")[0] for name in figures if " per " in name)
-    rows = ([name, *(figures.get(f"{name} per {subject}", Cells("", "", "")).etcd for subject in subjects)] for name in names)
+    rows = ([name, *(figures.get(f"{name} per {subject}", ABSENT).etcd for subject in subjects)] for name in names)
     return table(["figure", *(f"per {subject}" for subject in subjects)], rows)
 
 
