@@ -135,6 +135,17 @@ stage_sim_tests() { "$tool/sim-tests" --ignored | tee "$work/sim-tests" && grep 
 stage faults-tests default idle "the fault injector's own tests" "tools" "" "$rust"
 stage_faults_tests() { filtered_tests --workspace --exclude={xtask,embedded,interop} --test=house --bin=faults; }
 
+# Early in its lane, because it is one of the longest.
+stage bench default test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
+stage_bench() {
+  # Both sides are ours: this checks results and leases, and compares no time.
+  timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
+    kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 latency restart,megabytes=10 etcdctl,tls,calls=2 \
+    replace,megabytes=20 backup,megabytes=20 growth,scale=0.1,seconds=1,settle=1,events=2000
+  timeout 600 "$tool/bench" -ours "$bin" -production "$tool/production" -rounds 1 \
+    nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
+}
+
 stage faults default test "fault injection, also in the production profile" "binaries tools" "root mount netns tun" "ip"
 stage_faults() {
   # The full set is --faults all --rounds 100.
@@ -296,16 +307,6 @@ stage_faults_mixed() {
     # In three rounds, each member leads once.
     "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
   done
-}
-
-stage bench default test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
-stage_bench() {
-  # Both sides are ours: this checks results and leases, and compares no time.
-  timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
-    kubernetes,production,verify,rate=100,seconds=12 small,seconds=1 latency restart,megabytes=10 etcdctl,tls,calls=2 \
-    replace,megabytes=20 backup,megabytes=20 growth,scale=0.1,seconds=1,settle=1,events=2000
-  timeout 600 "$tool/bench" -ours "$bin" -production "$tool/production" -rounds 1 \
-    nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
 }
 
 stage failover default alone "failover with etcd's Go client, also in a mixed cluster" "binaries go-tools etcd37" "" ""
