@@ -1,6 +1,7 @@
 /*
  * Three voters with early commits, fenced retries, and reads and renewals that a follower confirms.
- * ARCHITECTURE.md has the arguments that this checks. The membership is fixed; the simulator covers changes.
+ * docs/internals/consensus.md has the arguments that this checks.
+ * The membership is fixed; the simulator covers changes.
  *
  * There are no channels. What a leader has said in its term stays deliverable to every member for ever, which covers
  * loss, delay, duplication and reordering. Only a proposal arrives at most once, as in the transport.

@@ -1,4 +1,4 @@
-//! What was observed of a cluster. As JSON, it is the support bundle; docs/operating/diagnose.md describes the format.
+//! What was observed of a cluster. As JSON, it is the support bundle; docs/reference/doctor.md describes the format.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,8 @@
 //! Invariants:
 //!
 //! - A diagnosis depends only on the evidence, so a saved bundle gives the same one anywhere and at any time.
-//! - Health needs proof from every member, and what is out of reach is unknown, not down. `ARCHITECTURE.md` has these.
+//! - Health needs proof from every member, and what is out of reach is unknown, not down.
+//!   `docs/internals/serving.md#invariants-of-the-doctor` has these.
 //! - Evidence is untrusted. No text in a diagnosis has a control character, and no command quotes a name.
 
 mod agreement;

@@ -1,4 +1,4 @@
-//! The rules, in the order of cause and effect. docs/operating/diagnose.md lists their thresholds.
+//! The rules, in the order of cause and effect. docs/reference/doctor.md lists their thresholds.
 
 mod absence;
 mod audit;

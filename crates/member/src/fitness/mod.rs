@@ -1,4 +1,5 @@
-//! Whether this member is fit to serve clients, and which member should lead. `ARCHITECTURE.md` has the invariants.
+//! Whether this member is fit to serve clients, and which member should lead.
+//! `docs/internals/lifecycle.md#invariants-of-fitness` has the invariants.
 //!
 //! [`Fitness`] is one state machine, which the replicator steps at each tick. It measures this member's own progress
 //! (`progress`) and speed (`pace`), and exchanges a [`Report`] with every peer (`peers`). Its results are a [`Verdict`],

@@ -1,4 +1,5 @@
-//! What a member does about damage to its own files. `ARCHITECTURE.md` has the invariants.
+//! What a member does about damage to its own files.
+//! `docs/internals/lifecycle.md#invariants-for-damaged-files` has the invariants.
 //!
 //! A member that finds damage enters [`Quarantine`]. [`plan`] decides whether it may repair itself, from the state of
 //! the other voters. [`crate::lifecycle`] has the steps.

@@ -1,5 +1,5 @@
-//! Lets a follower commit without the leader's commit message. `ARCHITECTURE.md` has the argument, and `tests/model`
-//! checks it.
+//! Lets a follower commit without the leader's commit message.
+//! `docs/internals/consensus.md#early-commit` has the argument, and `tests/model` checks it.
 //!
 //! Invariants:
 //!

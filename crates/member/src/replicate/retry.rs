@@ -1,4 +1,5 @@
-//! Proposes a client's write again when its first attempt can never commit. `ARCHITECTURE.md` has the proof.
+//! Proposes a client's write again when its first attempt can never commit.
+//! `docs/internals/consensus.md#retried-writes` has the proof.
 //!
 //! Invariants:
 //!
