@@ -20,11 +20,11 @@ LOAD_FIGURES = [
     "writes per second",
     "written (MB/s)",
     "failed writes",
+    "other failed requests",
     "median write (ms)",
     "p99 write (ms)",
     "longest write (ms)",
     "p99 get (ms)",
-    "start of an API server (s)",
     "compactions",
     "longest compaction (s)",
     "checksum rewrites",
@@ -124,13 +124,6 @@ def failover(output: str) -> str:
     return table(["leader", "server", "median gap (ms)", "maximum gap (ms)", "failed puts (%)"], rows, labels=2)
 
 
-def shadow(output: str) -> str:
-    found = re.findall(r"(p\d+) of puts at the leader: (\S+) ms without a shadow, (\S+) ms with one \((\S+)x\)", output)
-    if not found:
-        raise ValueError(f"cannot read the output of shadow:\n{output}")
-    return table(["latency", "without a shadow (ms)", "with one (ms)", "ratio"], found)
-
-
 def calibration(figures: Figures) -> str:
     subjects = ["node and minute", "started pod", "deleted pod"]
     names = dict.fromkeys(name.partition(" per ")[0] for name in figures if " per " in name)
@@ -151,7 +144,6 @@ def render(results: dict[str, str]) -> dict[str, str]:
         "light": compared(runs["light"]),
         "distant": distant(runs["distant"], runs["distant-early"]),
         "failover": failover(results["failover"]),
-        "large": compared(runs["crash"] | runs["backup"]),
-        "shadow": shadow(results["shadow"]),
+        "large": compared(runs["crash"]),
         "sizing": sizing(runs),
     }
