@@ -24,7 +24,7 @@ go37=$cache/etcd-3.7/bin
 bin=$work/bin
 artifacts=$work/artifacts
 [[ $tier != release ]] || artifacts=$PWD/target/artifacts
-# The test tools: Rust's from the test build, and the commands of tests/go.
+# The test tools: Rust's from the test build, and the Go commands.
 tool=$work/tools
 export QUORATE_CLUSTER=$tool/cluster
 
@@ -73,11 +73,11 @@ stage_clippy() { cargo clippy --workspace --all-targets --locked -- -D warnings;
 
 # Builds
 
-stage go-tools default build "the commands of tests/go" "" "" "go"
-stage_go_tools() { go -C tests/go build -o "$tool/" ./cmd/...; }
+stage go-tools default build "the test commands that are written in Go" "" "" "go"
+stage_go_tools() { go -C tests build -o "$tool/" ./bench ./harness/cluster ./suites/{doctor,failover,gray,shadow}; }
 
 stage etcd35 default test "Debian's etcd 3.5" "" "debian" ""
-stage_etcd35() { tests/reference/debian "$cache/etcd-3.5"; }
+stage_etcd35() { tests/harness/reference/debian "$cache/etcd-3.5"; }
 
 stage binaries default build "etcd, etcdctl and etcdutl; in a release, all artifacts" "" "" \
   "$rust python3 dpkg-shlibdeps update-ca-certificates"
@@ -94,7 +94,7 @@ stage_binaries() {
 }
 
 stage etcd37 default build "etcd 3.7" "" "" "go"
-stage_etcd37() { tests/reference/build "$cache/etcd-3.7"; }
+stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
 stage test-build smoke build "the build of cargo test" "" "" "$rust"
 stage_test_build() { cargo test --locked --no-run; }
@@ -114,7 +114,7 @@ stage_tools() {
 }
 
 stage etcd36 default idle "etcd 3.6" "" "" "go"
-stage_etcd36() { tests/reference/build "$cache/etcd-3.6" 3.6; }
+stage_etcd36() { tests/harness/reference/build "$cache/etcd-3.6" 3.6; }
 
 # Rust tests
 
@@ -156,7 +156,7 @@ stage_faults() {
 }
 
 stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
-stage_monitoring() { tests/monitoring/run "$tool/etcd-failpoints"; }
+stage_monitoring() { tests/suites/monitoring/run "$tool/etcd-failpoints"; }
 
 stage raft-scripts default idle "Go raft's test scripts, from its module" "tools" "" "$rust go"
 stage_raft_scripts() { filtered_tests --test scripts -- --ignored needs_go_; }
@@ -189,7 +189,7 @@ stage_sim() {
 }
 
 stage model default spare "the model of replication, in Spin" "" "" "spin cc"
-stage_model() { tests/model/check; }
+stage_model() { tests/suites/model/check; }
 
 # A fixed number of inputs, so that every machine checks the same ones. The fuzzer reports a slow input as a hang, so it
 # cannot run at a low priority.
@@ -206,9 +206,9 @@ stage_vet() { .ci/lint go; }
 # Real clusters
 
 mixed_tests() { # GO_BIN
-  tests/interop/hashes "$bin" "$1"
-  tests/interop/mixed "$bin" "$1"
-  tests/interop/certificates "$bin" "$1"
+  tests/suites/interop/hashes "$bin" "$1"
+  tests/suites/interop/mixed "$bin" "$1"
+  tests/suites/interop/certificates "$bin" "$1"
 }
 
 stage mixed35 default test "mixed clusters with etcd 3.5" "binaries go-tools etcd35" "offline" "python3 openssl"
@@ -219,8 +219,8 @@ stage_mixed37() { mixed_tests "$go37"; }
 
 stage trial default test "from etcd 3.5 and 3.6 and back, with --max-cluster-version" "binaries go-tools etcd35 etcd36" "offline" "python3"
 stage_trial() {
-  timeout 400 tests/interop/trial "$bin" "$go35"
-  timeout 400 tests/interop/trial "$bin" "$go36"
+  timeout 400 tests/suites/interop/trial "$bin" "$go35"
+  timeout 400 tests/suites/interop/trial "$bin" "$go36"
 }
 
 stage shadow default test "faults of a shadow beside etcd 3.5 and 3.7; in a release, also 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
@@ -235,37 +235,37 @@ stage_shadow() {
 
 stage golden default test "golden files of etcd 3.7.4" "binaries" "offline" "python3 openssl"
 stage_golden() {
-  tests/golden/etcdctl "$bin"
-  tests/golden/gateway "$bin"
+  tests/suites/golden/etcdctl "$bin"
+  tests/suites/golden/gateway "$bin"
 }
 
 stage backup default test "backups to mocks of object stores and credential services" "binaries go-tools" "offline" "python3 openssl"
-stage_backup() { timeout 600 tests/backup/mocks "$bin"; }
+stage_backup() { timeout 600 tests/suites/backup/mocks "$bin"; }
 
 stage packages default test "the archive, the image, the Debian package and their checksums" "binaries" "debian root" "$rust python3"
 stage_packages() {
   if [[ $tier == release ]]; then
-    tests/packaging/release "$artifacts"
+    tests/suites/packaging/release "$artifacts"
   else
     BINARIES=target/release packaging/release "$artifacts"
-    tests/packaging/release --dynamic "$artifacts"
+    tests/suites/packaging/release --dynamic "$artifacts"
   fi
 }
 
 stage deb-install default test "install the package over Debian's etcd" "packages" "root mount netns" "groff ip curl systemd-analyze"
-stage_deb_install() { tests/packaging/run "$artifacts"/etcd-server_*.deb; }
+stage_deb_install() { tests/suites/packaging/run "$artifacts"/etcd-server_*.deb; }
 
 stage notices default test "SBOM, third-party notices and features" "binaries" "" "$rust python3"
-stage_notices() { tests/packaging/parts "$bin"; }
+stage_notices() { tests/suites/packaging/parts "$bin"; }
 
 stage image default test "the container image" "binaries" "root mount netns" "$rust python3 ip jq openssl"
-stage_image() { timeout 300 tests/packaging/image "$bin"; }
+stage_image() { timeout 300 tests/suites/packaging/image "$bin"; }
 
 stage interop default test "etcd 3.5's tools against our files and server" "binaries go-tools etcd35" "offline" "python3 jq"
 stage_interop() {
-  tests/interop/files "$bin" "$go35"
-  tests/interop/shell/run "$bin" "$go35"
-  tests/interop/etcdctl "$bin" "$go35"
+  tests/suites/interop/files "$bin" "$go35"
+  tests/suites/interop/shell/run "$bin" "$go35"
+  tests/suites/interop/etcdctl "$bin" "$go35"
 }
 
 stage encodings default test "non-canonical requests in mixed clusters" "binaries go-tools etcd35 etcd36" "offline" ""
@@ -279,26 +279,26 @@ stage_encodings() {
 stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_manual() {
-  timeout 120 tests/handbook/readme "$bin"
-  timeout 300 tests/handbook/operate "$artifacts"
-  timeout 300 tests/packaging/kubernetes "$bin"
+  timeout 120 tests/suites/handbook/readme "$bin"
+  timeout 300 tests/suites/handbook/operate "$artifacts"
+  timeout 300 tests/suites/packaging/kubernetes "$bin"
 }
 
 stage console default test "the web console in Chromium" "binaries go-tools" "" "node npm chromium"
-stage_console() { timeout 300 tests/console/run "$bin"; }
+stage_console() { timeout 300 tests/suites/console/run "$bin"; }
 
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
-stage_handbook() { timeout 600 tests/handbook/play "$bin" "$tool/faults"; }
+stage_handbook() { timeout 600 tests/suites/handbook/play "$bin" "$tool/faults"; }
 
 stage sites default test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
-stage_sites() { timeout 600 tests/handbook/sites "$artifacts" "$tool/faults"; }
+stage_sites() { timeout 600 tests/suites/handbook/sites "$artifacts" "$tool/faults"; }
 
 stage migrate default test "migration from etcd 3.5 and back" "binaries tools etcd35" "root mount netns" "python3 ip jq openssl"
-stage_migrate() { timeout 600 tests/handbook/migrate "$bin" "$go35" "$tool/faults"; }
+stage_migrate() { timeout 600 tests/suites/handbook/migrate "$bin" "$go35" "$tool/faults"; }
 
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
-stage_clients() { tests/interop/run "$bin" "$go35" "$tool/rust-client"; }
+stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
 
 stage faults-mixed default test "fault injection in mixed clusters" "binaries tools etcd35 etcd37" "root mount netns tun" "ip"
 stage_faults_mixed() {
@@ -333,7 +333,7 @@ stage differential default alone "short faults harm no client more than on etcd"
   "go python3 node npm javac mvn nginx haproxy ip"
 stage_differential() {
   # etcd fails nothing in these faults. In even the shortest partition, it sometimes fails a read.
-  tests/differential/run "$cache/differential" -faults "$tool/faults" -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 \
+  tests/suites/differential/run "$cache/differential" -faults "$tool/faults" -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 \
     pause-2s pause-3s
 }
 
@@ -358,21 +358,21 @@ stage chart default test "the Helm chart renders, and refuses wrong values" "" "
 stage_chart() {
   PATH=$PATH:$cache/kubernetes-helm/bin
   command -v helm || from_conda kubernetes-helm
-  tests/packaging/chart
+  tests/suites/packaging/chart
 }
 
 stage chart-steps default test "the chart's hook and init container, on real members" "binaries go-tools" "offline" "python3"
-stage_chart_steps() { timeout 400 tests/packaging/chart-steps "$bin"; }
+stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 
 stage lab default alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
-stage_lab() { tests/kubelab/run "$cache" "$artifacts" package single; }
+stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
 
 # Only before a release
 
 stage api release build "no released public item has disappeared; quorate builds alone" "" "" "$rust python3"
 stage_api() {
   export CARGO_TARGET_DIR=$cache/api
-  tests/api/check
+  tests/suites/api/check
   cargo check --locked --package quorate
 }
 
@@ -387,7 +387,7 @@ stage_previous() {
 }
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
-stage_upgrade() { timeout 600 tests/interop/upgrade "$bin" "$cache/previous/target/debug"; }
+stage_upgrade() { timeout 600 tests/suites/interop/upgrade "$bin" "$cache/previous/target/debug"; }
 
 stage endurance-long release alone "five members from the previous release, with a new seed" "binaries tools etcd37 previous" \
   "root mount netns tun loop" "ip mkfs.ext4"
@@ -415,8 +415,8 @@ stage_fresh_seeds() {
 
 stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries" "" "go openssl"
 stage_kubernetes() {
-  go -C tests/kubernetes vet ./...
-  tests/kubernetes/run "$bin" "$cache/kubernetes"
+  go -C tests/suites/kubernetes vet ./...
+  tests/suites/kubernetes/run "$bin" "$cache/kubernetes"
 }
 
 stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools" "" "go python3"
@@ -425,7 +425,7 @@ stage_robustness() {
   cp "$tool/etcd-failpoints" "$work/failpoints/etcd"
   cp "$bin/etcdctl" "$work/failpoints/"
   # The exploratory scenarios draw their faults at random, so each pass tests other failpoints.
-  tests/robustness/run "$work/failpoints" "$cache/robustness" 2
+  tests/suites/robustness/run "$work/failpoints" "$cache/robustness" 2
 }
 
 stage arm64-build release build "the release files for arm64, and one image for both architectures" "binaries" "amd64" \
@@ -439,7 +439,7 @@ stage_arm64_build() {
 }
 
 stage arm64 release test "a cluster of both architectures, under emulation" "arm64-build go-tools" "offline" "python3"
-stage_arm64() { timeout 1200 tests/packaging/arm64 "$bin" "$artifacts-arm64" "$artifacts-image"/*.tar; }
+stage_arm64() { timeout 1200 tests/suites/packaging/arm64 "$bin" "$artifacts-arm64" "$artifacts-image"/*.tar; }
 
 stage arm64-tests release idle "the core crates' unit tests for arm64, under emulation" "arm64-build" "" "$rust"
 stage_arm64_tests() {
@@ -450,11 +450,11 @@ stage_arm64_tests() {
 }
 
 stage lab-deploy release alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
-stage_lab_deploy() { tests/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
+stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
 
 for story in migrate35 migrate36 migrate37 operate operate37 shadow chart chart-{quorum,upgrade,recovery,parents,argo}; do
   story_inputs="packages etcd35 etcd36 etcd37"
   [[ $story != chart-upgrade ]] || story_inputs+=" previous"
   stage "lab-$story" release alone "the story $story under kubeadm, in the lab" "$story_inputs" "kubelab" "$lab go"
-  eval "stage_lab_${story//-/_}() { tests/kubelab/run \"\$cache\" \"\$artifacts\" $story; }"
+  eval "stage_lab_${story//-/_}() { tests/suites/kubelab/run \"\$cache\" \"\$artifacts\" $story; }"
 done

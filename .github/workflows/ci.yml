@@ -28,7 +28,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tests/go/go.mod
+          go-version-file: tests/go.mod
           cache-dependency-path: tests/**/go.sum
       - uses: actions/setup-node@v4
         with:

@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    /// The golden file has lines that `tests/golden/words.go` generated, with the results of etcd's etcdctl: the words
+    /// The golden file has lines that `tests/suites/golden/words.go` generated, with the results of etcd's etcdctl: the words
     /// (`null` for a rejected line), or as much of a comparison's key, operator and value as it parsed.
     #[test]
     fn lines_parse_as_in_go() {

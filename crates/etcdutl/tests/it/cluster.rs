@@ -1,4 +1,4 @@
-//! `etcdutl cluster`, as a process. OpenSSL judges the certificates; `tests/kubelab` starts members from them.
+//! `etcdutl cluster`, as a process. OpenSSL judges the certificates; `tests/suites/kubelab` starts members from them.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
 //! Lets a follower commit without the leader's commit message.
-//! `docs/internals/consensus.md#early-commit` has the argument, and `tests/model` checks it.
+//! `docs/internals/consensus.md#early-commit` has the argument, and `tests/suites/model` checks it.
 //!
 //! Invariants:
 //!

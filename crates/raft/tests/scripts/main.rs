@@ -1,7 +1,7 @@
 //! Go raft's data-driven scripts, and our own in the same format.
 //!
 //! Go raft's 41 scripts are this crate's oracle: the same commands must print the same output. They are not in this
-//! repository, and are read from the Go module that `tests/reference/go.mod` pins. Those tests need Go, so they are
+//! repository, and are read from the Go module that `tests/harness/reference/go.mod` pins. Those tests need Go, so they are
 //! ignored by default; `.ci/run raft-scripts` runs them. Our own scripts are in `data`, and their expected output also
 //! comes from Go raft. After an intended change, `RAFT_SCRIPTS_REWRITE=1` updates it.
 
@@ -21,7 +21,7 @@ fn go_raft_dir() -> PathBuf {
         let output = Command::new("go")
             .args(arguments)
             .arg("go.etcd.io/raft/v3")
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/reference"))
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/harness/reference"))
             .output()
             .expect("go is on PATH");
         assert!(

@@ -69,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// `tests/process/disk.rs` covers blocks that a failed sync left unallocated.
+    /// `tests/suites/process/disk.rs` covers blocks that a failed sync left unallocated.
     #[test]
     fn synced_blocks_are_allocated() {
         let file = tempfile::tempfile().unwrap();

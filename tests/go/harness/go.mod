@@ -1,4 +1,0 @@
-// A separate module without dependencies, so that it does not raise the versions that tests/kubernetes pins.
-module quorate/tests/harness
-
-go 1.26.0
