@@ -30,7 +30,7 @@ pub fn commit() -> &'static str {
     COMMIT.get().copied().unwrap_or("unknown")
 }
 
-/// The version with the commit as its build metadata, such as `0.2.0+1a2b3c4d`.
+/// The version with the commit as its build metadata, such as `0.3.0+1a2b3c4d`.
 pub fn build() -> String {
     format!("{VERSION}+{}", commit())
 }

@@ -63,7 +63,7 @@ pub mod duties {
 
 pub mod lessor {
     #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "moved to `lease_call`")]
+    #[deprecated(since = "0.3.0", note = "moved to `lease_call`")]
     pub use crate::lease_call as call;
 }
 
@@ -117,7 +117,7 @@ impl crate::cluster::MemberChange {
 
 impl crate::cluster::guards::Guards<'_> {
     #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "use `Replicator::successor`")]
+    #[deprecated(since = "0.3.0", note = "use `Replicator::successor`")]
     pub fn successor(&self) -> Option<api::MemberId> {
         let others = self.members.iter().filter(|member| !member.is_learner && member.id() != self.local);
         let connected = others.filter_map(|member| Some(((self.uptime)(member.id())?, member.id())));
