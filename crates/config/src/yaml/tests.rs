@@ -42,6 +42,77 @@ fn a_backup_period_without_a_unit_is_refused() {
     assert_eq!(parse(b"backup-keep: 14d").unwrap().backup_keep.to_string(), "336h0m0s");
 }
 
+/// The value that the file `text` gives to `flag`, in command-line syntax.
+fn flag_value(text: &str, flag: &str) -> String {
+    let mut config = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{text}: {error}"));
+    flags::find(flag).unwrap().text(&mut config)
+}
+
+/// A file that sets only `key`, in which dots separate nested maps.
+fn file_with(key: &str, value: &str) -> String {
+    match key.split_once('.') {
+        Some((section, rest)) => format!("{section}: {{{}}}", file_with(rest, value)),
+        None => format!("{key}: {value}"),
+    }
+}
+
+#[test]
+fn every_duration_accepts_a_unit_or_nanoseconds() {
+    let mut checked = 0;
+    for flag in flags::all().filter(|flag| matches!(flag.bind, Bind::Duration(_) | Bind::Period(_))) {
+        let Some(key) = flag.yaml_key() else { continue };
+        for (value, expected) in [("90m", "1h30m0s"), ("'1.5s'", "1.5s"), ("2d", "48h0m0s"), ("7000000000", "7s")] {
+            assert_eq!(flag_value(&file_with(key, value), flag.name), expected, "{key}: {value}");
+        }
+        checked += 1;
+    }
+    assert!(checked >= 18, "only {checked} durations were found");
+    assert_eq!(flag_value("experimental-corrupt-check-time: 5m", "corrupt-check-time"), "5m0s");
+}
+
+#[test]
+fn keys_in_milliseconds_or_seconds_accept_a_unit() {
+    for (key, value, expected) in [
+        ("heartbeat-interval", "250ms", "250"),
+        ("election-timeout", "2.5s", "2500"),
+        ("auth-token-ttl", "10m", "600"),
+    ] {
+        assert_eq!(flag_value(&file_with(key, value), key), expected, "{key}: {value}");
+    }
+}
+
+#[test]
+fn a_duration_is_never_rounded() {
+    // Rounded down to 0, this would mean the default of five minutes.
+    assert_eq!(
+        error("auth-token-ttl: 500ms"),
+        "auth-token-ttl: cannot use 500ms; give a positive multiple of 1s"
+    );
+    assert_eq!(
+        error("election-timeout: -1s"),
+        "election-timeout: cannot use -1s; give a positive multiple of 1ms"
+    );
+}
+
+#[test]
+fn a_bare_number_keeps_its_unit() {
+    assert_eq!(flag_value("scrub-interval: 3600", "scrub-interval"), "3.6µs");
+    assert_eq!(flag_value("election-timeout: 3600", "election-timeout"), "3600");
+    assert_eq!(flag_value("auth-token-ttl: 3600", "auth-token-ttl"), "3600");
+}
+
+#[test]
+fn other_strings_are_not_durations() {
+    for text in [
+        "scrub-interval: '3600'",
+        "scrub-interval: 1y",
+        "election-timeout: '1000'",
+        "max-wals: 5s",
+    ] {
+        assert!(error(text).contains("cannot unmarshal string"), "{text}");
+    }
+}
+
 #[test]
 fn an_empty_file_means_defaults() {
     let config = parse(b"").unwrap();
@@ -194,12 +265,19 @@ fn values_match_etcd() {
             panic!("{row}")
         };
         let unquoted = |json: &str| serde_json::from_str::<String>(json).unwrap();
+        // etcd refuses a duration with a unit. `docs/reference/differences.md` lists this difference.
+        let expected = match unquoted(text).trim_end() {
+            "corrupt-check-time: 5s" | "corrupt-check-time: '5s'" | "corrupt-check-time: 1m" => {
+                ("taken", String::new())
+            }
+            _ => (setting, unquoted(value)),
+        };
         let ours = match parse(unquoted(text).as_bytes()) {
             Err(error) => ("refused", error.to_string()),
             Ok(_) if setting == "refused" => ("taken", String::new()),
             Ok(mut config) => (setting, flags::find(setting).unwrap().text(&mut config)),
         };
-        if ours != (setting, unquoted(value)) {
+        if ours != expected {
             mismatches.push(format!("{row}\n    ours: {ours:?}"));
         }
     }
