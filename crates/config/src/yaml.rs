@@ -1,9 +1,11 @@
 //! Reads the configuration file.
 //!
 //! etcd converts the YAML to JSON and unmarshals that. Existing files rely on the resulting quirks, so they are
-//! reproduced: keys are case-insensitive, durations are nanoseconds, and the last of duplicate keys wins. The messages
-//! are Go's. Unlike etcd, Quorate warns of unknown keys and logs the line of an invalid setting.
+//! reproduced: keys are case-insensitive, a duration without a unit is nanoseconds, and the last of duplicate keys
+//! wins. The messages are Go's. Unlike etcd, Quorate accepts durations with a unit, warns of unknown keys and logs the
+//! line of an invalid setting.
 
+mod durations;
 mod values;
 
 use std::collections::BTreeMap;
@@ -56,6 +58,13 @@ enum Reason {
     Field(String, &'static str),
     #[error("{0}: {1} would be {1} nanoseconds; add a unit, as in {1}h or {1}d")]
     NoUnit(&'static str, i64),
+    /// A duration that a setting in whole milliseconds or seconds cannot hold.
+    #[error("{key}: cannot use {duration}; give a positive multiple of {unit}")]
+    NotAMultiple {
+        key: &'static str,
+        duration: GoDuration,
+        unit: GoDuration,
+    },
     #[error("{0}: {1}")]
     Former(String, String),
     #[error(transparent)]
@@ -103,16 +112,37 @@ pub struct Contents {
     found: Vec<(&'static str, String, usize)>,
     /// Unknown keys and their lines.
     unknown: Vec<(String, usize)>,
+    missing_units: Vec<MissingUnit>,
     /// The line at which a second document starts.
     rest: Option<usize>,
 }
 
+/// A duration without a unit that is too short to be meant as nanoseconds.
+struct MissingUnit {
+    key: &'static str,
+    line: usize,
+    duration: GoDuration,
+}
+
 impl Contents {
-    /// Warns of unknown keys and additional documents.
+    /// Warns of unknown keys, durations that seem to lack their unit, and additional documents.
     pub fn warn(&self, path: &str) {
         for (key, line) in &self.unknown {
             let fields = [field("path", path), field("line", *line), field("key", key)];
             log::warn("the configuration file has an unknown key; it has no effect", &fields);
+        }
+        for missing in &self.missing_units {
+            let duration = missing.duration.to_string();
+            let fields = [
+                field("path", path),
+                field("line", missing.line),
+                field("key", missing.key),
+                field("duration", &duration),
+            ];
+            log::warn(
+                "a duration in the configuration file has no unit, so it means nanoseconds; add a unit such as s or h",
+                &fields,
+            );
         }
         if let Some(line) = self.rest {
             let fields = [field("path", path), field("line", line)];
@@ -172,6 +202,7 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         config: Config::new(),
         found: Vec::new(),
         unknown: Vec::new(),
+        missing_units: Vec::new(),
         rest: document.rest,
     };
     let default_cluster = contents.config.initial_cluster.clone();
@@ -352,11 +383,8 @@ impl Contents {
             (Bind::Bool(slot), _) => *slot(config) = boolean(&node, name)?,
             (Bind::Int(slot), _) => *slot(config) = number(&node, name, "int")?,
             (Bind::Int64(slot), _) => *slot(config) = number(&node, name, "int64")?,
-            (Bind::Period(slot), _)
-                if let Value::Text(text) = &node.value
-                    && let Ok(period) = GoDuration::parse_with_days(text) =>
-            {
-                *slot(config) = period;
+            (Bind::Duration(slot) | Bind::Period(slot), _) if let Some(duration) = durations::with_unit(&node) => {
+                *slot(config) = duration;
             }
             (Bind::Period(slot), _) => {
                 let nanos = number(&node, name, "time.Duration")?;
@@ -366,7 +394,28 @@ impl Contents {
                 }
                 *slot(config) = GoDuration::from_nanos(nanos);
             }
-            (Bind::Duration(slot), _) => *slot(config) = GoDuration::from_nanos(number(&node, name, "time.Duration")?),
+            (Bind::Duration(slot), _) => {
+                let duration = GoDuration::from_nanos(number(&node, name, "time.Duration")?);
+                *slot(config) = duration;
+                // etcd and earlier releases start with such a file, so it gets a warning instead of an error.
+                if durations::is_implausibly_short(name, duration) {
+                    self.missing_units.push(MissingUnit {
+                        key: name,
+                        line: node.line,
+                        duration,
+                    });
+                }
+            }
+            (Bind::Uint(slot), _)
+                if let Some(unit) = durations::unit_of(name)
+                    && let Some(duration) = durations::with_unit(&node) =>
+            {
+                let Some(count) = durations::count(duration, unit) else {
+                    let reason = Reason::NotAMultiple { key: name, duration, unit };
+                    return Err(reason.at(name, node.line));
+                };
+                *slot(config) = count;
+            }
             (Bind::Uint(slot), _) => *slot(config) = number(&node, name, "uint")?,
             (Bind::Uint64(slot), _) => *slot(config) = number(&node, name, "uint64")?,
             (Bind::Uint32(slot), _) => *slot(config) = number(&node, name, "uint32")?,

@@ -39,7 +39,7 @@ pub enum Bind {
     Uint64(Slot<u64>),
     /// A Go duration, such as `1m30s`.
     Duration(Slot<GoDuration>),
-    /// A duration that also accepts days and weeks, and may be a string in the configuration file.
+    /// A duration whose flag also accepts days and weeks. The configuration file refuses a bare number below a second.
     Period(Slot<GoDuration>),
     /// Any string.
     Text(Slot<String>),
@@ -76,7 +76,7 @@ pub enum Yaml {
 /// The form of a flag's value in the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum YamlForm {
-    /// The natural form of its type: lists are YAML lists, and durations are nanoseconds.
+    /// The natural form of its type: lists are YAML lists, and durations have a unit or are nanoseconds.
     Usual,
     /// A comma-separated string, although the type is a list.
     Commas,

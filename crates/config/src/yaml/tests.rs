@@ -102,6 +102,24 @@ fn a_bare_number_keeps_its_unit() {
 }
 
 #[test]
+fn warns_of_a_number_that_seems_to_lack_its_unit() {
+    for (key, value, warns) in [
+        ("scrub-interval", "3600", true),
+        ("scrub-interval", "3600000", true),
+        ("scrub-interval", "3600000000000", false),
+        ("scrub-interval", "0", false),
+        ("discovery-config.client.dial-timeout", "5", true),
+        ("backend-batch-interval", "1000000", false),
+        ("backend-batch-interval", "500us", false),
+        ("election-timeout", "1000", false),
+    ] {
+        let contents = contents(file_with(key, value).as_bytes()).unwrap();
+        let has_warning = contents.missing_units.iter().any(|missing| missing.key == key);
+        assert_eq!(has_warning, warns, "{key}: {value}");
+    }
+}
+
+#[test]
 fn other_strings_are_not_durations() {
     for text in [
         "scrub-interval: '3600'",
