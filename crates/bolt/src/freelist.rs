@@ -214,6 +214,18 @@ impl Freelist {
         !touches && (run.start..run.start + run.len).all(|id| !self.pending_pages.contains(&id))
     }
 
+    /// The pages below `end` that are neither free, pending nor meta pages, in descending order.
+    pub fn in_use_below(&self, end: PageId) -> impl Iterator<Item = PageId> + Clone {
+        let previous = |id: &PageId| {
+            let after = match self.runs.range(..*id).next_back() {
+                Some((start, len)) if start + len >= *id => *start,
+                _ => *id,
+            };
+            (after > 2).then(|| after - 1)
+        };
+        std::iter::successors(previous(&end), previous).filter(|id| !self.pending_pages.contains(id))
+    }
+
     /// Makes the runs that commit `txid` freed pending. They must be in use.
     pub fn retire(&mut self, txid: u64, freed: &[Run]) {
         let mut runs = Vec::with_capacity(freed.len());

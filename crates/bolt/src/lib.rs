@@ -20,9 +20,12 @@
 //! | `used` | the pages in use, for callers that keep them across restarts |
 //! | `open`, `db` | opening and creating a file; the writer's state |
 //! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
-//! | `reclaim`, `merge`, `compact`, `image` | online defragmentation; copying to a new file; the snapshot image |
+//! | `reclaim`, `merge`, `occupants` | online defragmentation |
+//! | `compact`, `image` | copying to a new file; the snapshot image |
 
 mod check;
+#[cfg(test)]
+mod cold_map;
 mod commit;
 mod compact;
 mod cursor;
@@ -33,6 +36,7 @@ mod freelist;
 mod image;
 mod merge;
 mod meta;
+mod occupants;
 mod open;
 mod page;
 mod read;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::page::{MAX_DEPTH, NodeRef, PageId};
-use crate::reclaim::PATH_PAGES;
+use crate::reclaim::{MAX_READ_BYTES, PATH_PAGES};
 use crate::split::split;
 use crate::tree::{Body, Child, Tree};
 use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
@@ -16,8 +16,6 @@ use crate::{Bucket, PageError, PageFault, ReadTx, TxError, WriteTx};
 const FILL: f32 = 0.9;
 /// A merge must save at least one page in this many.
 const MIN_SAVING_DIVISOR: usize = 16;
-/// A step ends after it has examined this many bytes of leaves.
-const MAX_BYTES_PER_STEP: usize = 16 << 20;
 
 /// The position of the merge pass: everything before this key of this top-level bucket has been examined.
 #[derive(Default)]
@@ -45,7 +43,7 @@ impl WriteTx<'_> {
         let tx = ReadTx { version };
         let mut room = self.writer.freelist.free_pages().saturating_sub(PATH_PAGES);
         let (mut merged, mut examined) = (0, 0);
-        while merged < max_pages && examined * tx.page_size() < MAX_BYTES_PER_STEP {
+        while merged < max_pages && examined * tx.page_size() < MAX_READ_BYTES {
             let Some(bucket) = position.bucket(&tx)? else { break };
             let max_leaves = room.min(max_pages.max(8)) as usize;
             if max_leaves < 2 {

@@ -116,55 +116,17 @@ impl Leaves<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-    use std::sync::Arc;
-
-    use parking_lot::Mutex;
-    use world::Map;
     use world::sim::SimDisk;
 
     use super::*;
+    use crate::cold_map::{ColdMap, PAGE};
     use crate::{Db, Options, ReadTx};
 
-    const PAGE: usize = 4096;
     const KEYS: u32 = 12_000;
-
-    /// Simulates a cold page cache, and records which pages are prefetched and which are read without that.
-    struct ColdMap {
-        map: Arc<dyn Map>,
-        prefetched: Mutex<BTreeSet<usize>>,
-        missed: Mutex<BTreeSet<usize>>,
-    }
-
-    #[allow(unsafe_code)] // forwards the caller's safety contract
-    impl Map for ColdMap {
-        fn len(&self) -> usize {
-            self.map.len()
-        }
-
-        unsafe fn slice(&self, offset: usize, len: usize) -> &[u8] {
-            if !self.prefetched.lock().contains(&(offset / PAGE)) {
-                self.missed.lock().insert(offset / PAGE);
-            }
-            // SAFETY: the caller upholds the contract of `Map::slice`.
-            unsafe { self.map.slice(offset, len) }
-        }
-
-        fn read_ahead(&self, bytes: Range<usize>) {
-            self.prefetched.lock().extend(bytes.start / PAGE..bytes.end / PAGE);
-        }
-    }
 
     /// The number of pages that `read` prefetches, and the number of its cache misses.
     fn prefetches_and_misses(db: &Db, read: impl Fn(&ReadTx)) -> (usize, usize) {
-        let warm = db.begin_read();
-        let cold = Arc::new(ColdMap {
-            map: warm.version.map.clone(),
-            prefetched: Mutex::default(),
-            missed: Mutex::default(),
-        });
-        let (meta, map, handle) = (warm.version.meta, cold.clone(), warm.version.handle.clone());
-        let version = Arc::new(Version { meta, map, handle });
+        let (version, cold) = ColdMap::over(db);
         read(&ReadTx { version });
         (cold.prefetched.lock().len(), cold.missed.lock().len())
     }

@@ -1,10 +1,12 @@
 //! Online defragmentation: shrinks the file while the database is in use.
 //!
-//! First, half-empty leaves are merged (`merge`). Then a plan lists the live pages at the end of the file, each with
-//! the bucket and key that lead to it. Each step rewrites the paths to some of them. That is ordinary copy-on-write,
-//! except that it allocates the lowest free pages. The old pages become free once no reader can reach them; then the
-//! high-water mark is lowered past them, and the file is truncated. A page that was rewritten since the plan was made
-//! is skipped.
+//! First, half-empty leaves are merged (`merge`). Then a plan works down from the end of the file, and lists the live
+//! pages of a few megabytes at a time (`occupants`). Each step rewrites the paths to some of them. That is ordinary
+//! copy-on-write, except that it allocates the lowest free pages. The old pages become free once no reader can reach
+//! them; then the high-water mark is lowered past them, and the file is truncated. A page that was rewritten since it
+//! was listed is skipped.
+//!
+//! Commits wait for a step, so its reads, writes and truncation must not grow with the file.
 //!
 //! A large value needs a long free run. If there is none, one step evacuates the window with the most free pages, and
 //! the next moves the value there.
@@ -12,16 +14,16 @@
 //! Only free pages are truncated, so neither an open reader nor the older meta page references them. That meta page's
 //! high-water mark must also stay within the file, so truncation stops at the higher of the two marks.
 
-use std::sync::Arc;
+use std::ops::Range;
 
 use crate::commit::Placement;
 use crate::db::Writer;
 use crate::freelist::Run;
 use crate::merge::MergeCursor;
+use crate::occupants::Occupant;
 use crate::open::PROBE_BYTES;
-use crate::page::{BUCKET_FLAG, MAX_DEPTH, PageId};
+use crate::page::{MAX_DEPTH, PageId};
 use crate::tree::{Body, Child, Tree};
-use crate::version::{Root, Version};
 use crate::{CommitError, Db, PageError, TxError, WriteTx};
 
 /// This many free pages do not justify a plan, because each step frees some by copying paths. In a tiny file, the
@@ -33,8 +35,10 @@ const SPARE_DIVISOR: u64 = 256;
 pub(crate) const PATH_PAGES: u64 = 6;
 /// Under load, the file can refill as fast as it shrinks. Reclaiming stops after this many plans without progress.
 const MAX_STALLED_PLANS: u32 = 3;
-/// The maximum number of pages in a plan. The next plan covers the rest.
-const MAX_PLAN_PAGES: usize = 50_000;
+/// A step examines about this much of the file. With a cold cache, that can be a thousand separate reads.
+pub(crate) const MAX_READ_BYTES: usize = 4 << 20;
+/// A step truncates at most this much, because the file system frees each block and cached page before it returns.
+const MAX_TRUNCATED_BYTES: u64 = 32 << 20;
 
 /// The result of one [`Db::reclaim`] step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,21 +53,14 @@ pub struct Reclaimed {
     pub held: bool,
 }
 
-/// A page to relocate with its overflow pages, and how to find it in the tree.
-struct Victim {
-    run: Run,
-    /// An index into [`Plan::buckets`].
-    bucket: usize,
-    /// The first key of the page; empty if it has none.
-    key: Vec<u8>,
-}
-
-/// The pages to relocate. They are popped largest first, while long runs are still free, then in descending page order.
+/// One pass over the pages at the end of the file.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// The path of names of each bucket that has victims.
-    buckets: Vec<Vec<Vec<u8>>>,
-    victims: Vec<Victim>,
+    /// The part of the file whose pages are still to be listed.
+    unlisted: Range<PageId>,
+    /// The next pages to relocate. They are popped largest first, while long runs are still free, then in descending
+    /// page order.
+    victims: Vec<Occupant>,
     /// A page that could not be moved. Moving lower pages is then pointless.
     blocked: PageId,
     /// The page for which the last step cleared a window.
@@ -109,7 +106,7 @@ impl Db {
         };
         let mut plan = match last {
             Some(plan) if moved > 0 => plan,
-            last => tx.next_plan(last)?,
+            last => tx.next_plan(last),
         };
         if moved == 0 {
             (moved, avoid) = tx.move_pages(&mut plan, max_pages)?;
@@ -120,18 +117,21 @@ impl Db {
         } else if tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_none() {
             // The copied paths need more free pages than there are.
             plan.victims.clear();
+            plan.unlisted = 0..0;
             moved = 0;
         }
-        let done = moved == 0 && !self.lower_marks()?;
+        let is_packed = moved == 0 && !self.lower_marks()?;
         let mut writer = self.writer.lock();
         plan.txid = self.current().meta.txid;
         // etcd has this failpoint before it renames the defragmented copy. Truncation is the equivalent step here.
         world::fail::point("defragBeforeRename");
-        writer.plan = Some(plan).filter(|_| !done);
+        let truncated = self.truncate_file(&mut writer)?;
+        let done = is_packed && truncated < MAX_TRUNCATED_BYTES;
         if done {
             writer.merge_cursor = MergeCursor::default();
+        } else {
+            writer.plan = Some(plan);
         }
-        let truncated = self.truncate_file(&mut writer)?;
         let held = done && writer.freelist.is_held();
         Ok(Reclaimed {
             moved,
@@ -186,16 +186,18 @@ impl Db {
         }
     }
 
-    /// Truncates the file to the size that both meta pages need. Returns the number of bytes removed.
+    /// Truncates the file toward the size that both meta pages need. Returns the number of bytes removed.
     fn truncate_file(&self, writer: &mut Writer) -> Result<u64, CommitError> {
         let mark = self.current().meta.mark.max(writer.older_mark);
         let needed = (mark * self.handle.page_size as u64).max(PROBE_BYTES);
         if writer.file_len <= needed {
             return Ok(0);
         }
-        if let Err(source) = self.handle.file.set_len(needed) {
+        let truncated = (writer.file_len - needed).min(MAX_TRUNCATED_BYTES);
+        let len = writer.file_len - truncated;
+        if let Err(source) = self.handle.file.set_len(len) {
             writer.poisoned = Some(source.to_string());
-            let (path, action, offset) = (self.handle.path.clone(), "cut", needed);
+            let (path, action, offset) = (self.handle.path.clone(), "cut", len);
             return Err(CommitError::Disk {
                 path,
                 action,
@@ -203,8 +205,7 @@ impl Db {
                 source,
             });
         }
-        let truncated = writer.file_len - needed;
-        writer.file_len = needed;
+        writer.file_len = len;
         Ok(truncated)
     }
 }
@@ -212,31 +213,36 @@ impl Db {
 impl WriteTx<'_> {
     /// Plans the next relocations. If the last plan neither lowered the end nor freed pages below it, returns that
     /// exhausted plan, because copying paths then costs as much as it gains. Concurrent writes allow a few retries.
-    fn next_plan(&mut self, last: Option<Plan>) -> Result<Plan, PageError> {
+    fn next_plan(&self, last: Option<Plan>) -> Plan {
         let mark = self.tree.base.meta.mark;
         let end = self.writer.freelist.end_in_use(mark);
         let free_below = self.writer.freelist.free_pages() - (mark - end);
         let mut stalled = 0;
         if let Some(last) = last.filter(|last| last.end <= end && last.free_below >= free_below) {
             if last.txid == self.tree.base.meta.txid || last.stalled == MAX_STALLED_PLANS {
-                return Ok(last);
+                return last;
             }
             stalled = last.stalled + 1;
         }
         let spare = SPARE_PAGES.min(end / 4).max(end / SPARE_DIVISOR);
         let threshold = end.saturating_sub(free_below) + spare;
-        let plan = match threshold < end {
-            true => Plan::collect(&self.tree.base, |run| run.end() > threshold)?,
-            false => Plan::default(),
-        };
-        let txid = self.tree.base.meta.txid;
-        Ok(Plan {
+        Plan {
+            unlisted: threshold..end,
             end,
             free_below,
-            txid,
+            txid: self.tree.base.meta.txid,
             stalled,
-            ..plan
-        })
+            ..Plan::default()
+        }
+    }
+
+    fn next_victim(&self, plan: &mut Plan) -> Result<Option<Occupant>, PageError> {
+        if plan.victims.is_empty() && !plan.unlisted.is_empty() {
+            let max_pages = MAX_READ_BYTES / self.tree.base.handle.page_size;
+            plan.victims = self.take_occupants(&mut plan.unlisted, max_pages)?;
+            plan.victims.sort_unstable_by_key(|victim| (victim.run.len, victim.run.start));
+        }
+        Ok(plan.victims.pop())
     }
 
     /// Dirties the paths to the next victims, as far as there are free pages below them. Returns their page count, and
@@ -245,7 +251,7 @@ impl WriteTx<'_> {
         let mut moved = 0;
         let mut room = self.writer.freelist.free_pages();
         while moved < max_pages
-            && let Some(victim) = plan.victims.pop()
+            && let Some(victim) = self.next_victim(plan)?
         {
             let cleared = plan.cleared == Some(victim.run.start);
             if victim.run.start < plan.blocked {
@@ -253,7 +259,7 @@ impl WriteTx<'_> {
             }
             let need = victim.run.len;
             if room >= need + PATH_PAGES && self.writer.freelist.has_lowest(need, victim.run.start, Run::NONE) {
-                if self.touch(&plan.buckets[victim.bucket], &victim)? {
+                if self.touch(&victim)? {
                     moved += need;
                     room -= need + PATH_PAGES;
                 }
@@ -273,6 +279,7 @@ impl WriteTx<'_> {
                 }
                 // While this page stays, the file cannot be truncated below it.
                 plan.blocked = victim.run.start;
+                plan.unlisted = 0..0;
             }
         }
         Ok((moved, Run::NONE))
@@ -289,24 +296,23 @@ impl WriteTx<'_> {
             return Ok(None);
         };
         let room = freelist.free_pages() - free;
-        let found = Plan::collect(&self.tree.base, |run| run.overlaps(window))?;
-        let pages: u64 = found.victims.iter().map(|victim| victim.run.len).sum();
-        let paths = PATH_PAGES * found.victims.len() as u64;
-        let fit = |occupant: &Victim| freelist.has_lowest(occupant.run.len, victim.start, window);
-        if pages == 0 || room < pages + paths || !found.victims.iter().all(fit) {
+        let occupants = self.take_occupants(&mut (window.start..window.end()), usize::MAX)?;
+        let pages: u64 = occupants.iter().map(|occupant| occupant.run.len).sum();
+        let paths = PATH_PAGES * occupants.len() as u64;
+        let fit = |occupant: &Occupant| freelist.has_lowest(occupant.run.len, victim.start, window);
+        if pages == 0 || room < pages + paths || !occupants.iter().all(fit) {
             return Ok(None);
         }
-        for victim in &found.victims {
-            self.touch(&found.buckets[victim.bucket], victim)?;
+        for occupant in &occupants {
+            self.touch(occupant)?;
         }
         Ok(Some((pages, window)))
     }
 
     /// Loads the path to a page as nodes, so that the commit rewrites it. Returns false if the page is no longer in the
     /// tree.
-    fn touch(&mut self, path: &[Vec<u8>], victim: &Victim) -> Result<bool, PageError> {
-        let names: Vec<&[u8]> = path.iter().map(Vec::as_slice).collect();
-        let at = match self.open_path(&names) {
+    fn touch(&mut self, victim: &Occupant) -> Result<bool, PageError> {
+        let at = match self.open_path(victim.bucket.as_deref().as_slice()) {
             Ok(Some(at)) => at,
             Ok(None) => return Ok(false),
             Err(TxError::Page(error)) => return Err(error),
@@ -366,47 +372,5 @@ impl Tree {
     }
 }
 
-impl Plan {
-    /// Walks the tree, and lists the pages that `select` accepts.
-    fn collect(version: &Arc<Version>, select: impl Fn(Run) -> bool) -> Result<Plan, PageError> {
-        let mut plan = Plan::default();
-        let mut visited = 0;
-        let mut buckets = vec![(Root::Page(version.meta.root), Vec::new())];
-        while let Some((root, names)) = buckets.pop() {
-            let Root::Page(root) = root else { continue };
-            let mut known = None;
-            let mut pages = vec![root];
-            while let Some(id) = pages.pop() {
-                visited += 1;
-                if visited > version.meta.mark {
-                    return Err(version.cycle_fault(id, version.meta.mark));
-                }
-                let node = version.node(id)?;
-                let len = (node.bytes().len() / version.handle.page_size) as u64;
-                let run = Run { start: id, len };
-                if select(run) {
-                    let bucket = *known.get_or_insert_with(|| {
-                        plan.buckets.push(names.clone());
-                        plan.buckets.len() - 1
-                    });
-                    let key = if node.count == 0 { Some(&[][..]) } else { node.key(0) };
-                    let key = key.ok_or_else(|| version.element_fault(&node, 0))?.to_vec();
-                    plan.victims.push(Victim { run, bucket, key });
-                }
-                if !node.is_leaf {
-                    pages.extend((0..node.count).map(|index| node.child(index)));
-                    continue;
-                }
-                for index in (0..node.count).filter(|index| node.leaf_flags(*index) & BUCKET_FLAG != 0) {
-                    let leaf = node.leaf(index).ok_or_else(|| version.element_fault(&node, index))?;
-                    let names = names.iter().cloned().chain([leaf.key.to_vec()]).collect();
-                    buckets.push((version.bucket_root(id, leaf.value)?.0, names));
-                }
-            }
-        }
-        plan.victims.sort_unstable_by_key(|victim| (victim.run.len, victim.run.start));
-        let excess = plan.victims.len().saturating_sub(MAX_PLAN_PAGES);
-        plan.victims.drain(..excess);
-        Ok(plan)
-    }
-}
+#[cfg(test)]
+mod tests;

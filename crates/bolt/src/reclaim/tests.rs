@@ -1,0 +1,87 @@
+
+use world::sim::SimDisk;
+
+use crate::cold_map::{ColdMap, PAGE};
+use crate::page::{ELEMENT, HEADER, Header, LEAF};
+use crate::{Db, Options};
+
+/// Writes `count` values in key order, and then deletes some.
+fn fragmented(count: u32, value_len: impl Fn(u32) -> usize, is_deleted: impl Fn(u32) -> bool) -> Db {
+    let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+    let mut tx = db.begin_write();
+    let bucket = tx.create_bucket(&[b"key"]).unwrap();
+    for n in 0..count {
+        tx.put(bucket, &n.to_be_bytes(), &vec![7; value_len(n)]).unwrap();
+    }
+    tx.commit().unwrap();
+    let mut tx = db.begin_write();
+    let bucket = tx.bucket(&[b"key"]).unwrap().unwrap();
+    for n in (0..count).filter(|n| is_deleted(*n)) {
+        assert!(tx.delete(bucket, &n.to_be_bytes()).unwrap());
+    }
+    tx.commit().unwrap();
+    db
+}
+
+/// Commits wait for each step, and all members defragment at the same time.
+#[test]
+fn a_step_reads_and_truncates_little_of_a_large_file() {
+    let db = fragmented(12_000, |_| 10_000, |n| !(2_000..8_000).contains(&n));
+    let (version, cold) = ColdMap::over(&db);
+    db.publish(&mut db.writer.lock(), version);
+    let (mut most_read, mut most_truncated) = (0, 0);
+    let is_done = (0..1000).any(|_| {
+        let step = db.reclaim(128).unwrap();
+        most_read = most_read.max(cold.evict());
+        most_truncated = most_truncated.max(step.truncated);
+        step.done
+    });
+    assert!(is_done && db.begin_read().check().is_clean());
+    assert!(
+        (100..1500).contains(&most_read) && most_truncated <= 32 << 20,
+        "one step read {most_read} pages, and one truncated {most_truncated} bytes"
+    );
+    assert_eq!(db.handle.file.len().unwrap(), db.size());
+    assert!(db.free_bytes() < db.size() / 100, "{} bytes are free", db.free_bytes());
+}
+
+#[test]
+fn scattered_values_of_mixed_sizes_are_packed() {
+    let random = |n: u32| n.wrapping_mul(2_654_435_761).wrapping_pow(2) as usize >> 12;
+    // One value in so many has up to so many bytes.
+    for (one_in, max_len) in [(1, 20_000), (20, 300_000), (100, 1_500_000)] {
+        let value_len = |n| random(n) * 31 % if n % one_in == 0 { max_len } else { 1000 };
+        let db = fragmented(8_000, value_len, |n| random(n + 50_000) % 3 > 0);
+        assert!((0..100).any(|_| db.reclaim(128).unwrap().done));
+        assert!(db.begin_read().check().is_clean());
+        assert!(db.free_bytes() < db.size() / 100, "{} bytes are free", db.free_bytes());
+    }
+}
+
+/// A user can store a database file as a value.
+#[test]
+fn a_value_that_looks_like_pages_is_one_occupant() {
+    let with_value = |value: &[u8]| {
+        let db = Db::open(&SimDisk::new().dyn_disk(), "/db".as_ref(), Options::default()).unwrap();
+        let mut tx = db.begin_write();
+        let bucket = tx.create_bucket(&[b"key"]).unwrap();
+        tx.put(bucket, b"k", value).unwrap();
+        tx.commit().unwrap();
+        db
+    };
+    let mut value = vec![0; 3 * PAGE];
+    let leaf = with_value(&value).begin_read().bucket(b"key").unwrap().unwrap().root_page();
+    let imitation = Header {
+        id: leaf + 1,
+        flags: LEAF,
+        count: 0,
+        overflow: 0,
+    };
+    imitation.encode(&mut value[PAGE - HEADER - ELEMENT - b"k".len()..]);
+    let db = with_value(&value);
+    assert!(db.current().node(leaf + 1).is_ok());
+
+    let occupants = db.begin_write().take_occupants(&mut (leaf + 1..leaf + 3), 1).unwrap();
+    let runs = Vec::from_iter(occupants.iter().map(|occupant| (occupant.run.start, occupant.run.len)));
+    assert_eq!(runs, [(leaf, 4)]);
+}
