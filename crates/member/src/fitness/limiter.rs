@@ -62,7 +62,8 @@ impl Limiter {
         }
     }
 
-    /// The shortest pause remains. Otherwise two members that must not lead would pass leadership on at every tick.
+    /// If two members both must not lead, each transfers leadership to the other as soon as it may. So the shortest
+    /// pause remains, or they would do that at every tick.
     fn forget_attempts(&mut self) {
         self.attempts = 0;
         self.until_retry = self.until_retry.min(RETRY_ELECTIONS * self.election);
@@ -92,7 +93,8 @@ impl Limiter {
     }
 
     fn admits_attempt(&mut self, cause: TransferCause) -> bool {
-        // A fault is more urgent than an arbiter's wish, and has other successors.
+        // An arbiter whose transfers keep failing has built up a long pause. If its disk then stalls or its data is
+        // damaged, the transfer is urgent and more voters are eligible, so that backoff no longer applies.
         if self.last_cause == Some(TransferCause::Arbiter) && cause != TransferCause::Arbiter {
             self.forget_attempts();
         }

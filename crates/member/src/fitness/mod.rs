@@ -149,6 +149,15 @@ struct Wait {
     time: Duration,
 }
 
+/// This member's current or most recent stall.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    cause: Cause,
+    last_seen_at: Duration,
+    /// How many stalls came shortly before it.
+    relapses: u32,
+}
+
 #[derive(Debug)]
 pub(crate) struct Fitness {
     id: u64,
@@ -175,10 +184,10 @@ pub(crate) struct Fitness {
     database_stalled_at: Option<Duration>,
     /// When a write was last overdue: forwarded and not back, or appended as the leader and not committed.
     write_overdue_at: Option<Duration>,
-    /// Writes are lost on the path to the leader. That holds until the path works, although no client sends any more.
+    /// Since when writes are lost on the path to the leader. Once the clients have left, no overdue write shows the
+    /// fault any more, so this stays set until the path works.
     loses_writes_since: Option<Duration>,
-    /// The last stall: its cause, when it was last seen, and how many came shortly before it.
-    stall: Option<(Cause, Duration, u32)>,
+    stall: Option<Stall>,
 }
 
 impl Fitness {
@@ -255,17 +264,21 @@ impl Fitness {
 
     /// The process is about to stop, so no leader may choose it any more.
     pub fn retire(&mut self) {
-        (self.is_retiring, self.report.can_lead) = (true, false);
+        self.is_retiring = true;
+        self.report.can_lead = false;
     }
 
     /// This member's data is damaged.
     pub fn quarantine(&mut self) {
-        (self.is_quarantined, self.report.is_quarantined, self.report.can_lead) = (true, true, false);
+        self.is_quarantined = true;
+        self.report.is_quarantined = true;
+        self.report.can_lead = false;
     }
 
     /// The damage no longer matters.
     pub fn end_quarantine(&mut self) {
-        (self.is_quarantined, self.report.is_quarantined) = (false, false);
+        self.is_quarantined = false;
+        self.report.is_quarantined = false;
     }
 
     pub fn is_quarantined(&self) -> bool {
@@ -313,13 +326,10 @@ impl Fitness {
         if wait.time >= self.election || !self.probes.has_completed() {
             self.troubled_at = self.clock;
         }
-        // A learner is compared with no one: it serves no call that waits for its disk.
+        // A learner serves no call that waits for its disk, so its speed is compared with no other member's.
         let is_voter = seen.voters().any(|id| id == self.id);
-        let speeds = seen
-            .voters()
-            .filter(|_| is_voter)
-            .filter_map(|id| self.peers.fresh(id))
-            .map(|report| report.speed);
+        let speed_of = |id| if is_voter { Some(self.peers.fresh(id)?.speed) } else { None };
+        let speeds = seen.voters().filter_map(speed_of);
         let sync = self.pace.tick(seen, self.probes.lag(self.clock), speeds);
         let before = self.verdict;
         self.verdict = self.judge(seen, wait);
@@ -346,26 +356,38 @@ impl Fitness {
         at.is_some_and(|at| self.clock <= at + elections * self.election)
     }
 
-    fn longest_wait(&mut self, seen: &Observation) -> Wait {
-        let commit_wait = self.placement.commit_wait(self.clock);
+    /// Updates `loses_writes_since`. A write can be overdue because the cluster is busy, and a path check can fail
+    /// while writes pass. So writes count as lost only if both happen.
+    fn track_lost_writes(&mut self, seen: &Observation, commit_wait: Duration) {
         if seen.forward_wait.max(commit_wait) >= self.election {
             self.write_overdue_at = Some(self.clock);
         }
         if seen.has_forwarded_large_write {
             self.peers.large_message_passed(seen.leader);
         }
-        // It takes both a lost write and a failed path check. Either alone has other explanations.
-        if seen.leader != 0 {
-            let is_unreached = self.peers.last(seen.leader).is_some() && !self.peers.reaches(seen.leader);
-            // A forced transfer shows that writes have been lost for as long as a stall takes.
-            let began = [(self.placement.forced_at, 2), (self.write_overdue_at, 1)]
-                .into_iter()
-                .find(|(at, _)| self.is_recent(*at, 3))
-                .map(|(_, elections)| self.clock.saturating_sub(elections * self.election));
-            self.loses_writes_since = self.loses_writes_since.or(began).filter(|_| is_unreached);
+        if seen.leader == 0 {
+            return;
         }
+        let is_unreached = self.peers.last(seen.leader).is_some() && !self.peers.reaches(seen.leader);
+        if !is_unreached {
+            self.loses_writes_since = None;
+        } else if self.loses_writes_since.is_none() {
+            if self.is_recent(self.placement.forced_at, 3) {
+                // This member led until a moment ago, and had to force a transfer. By then, writes had been lost for
+                // as long as a stall takes.
+                self.loses_writes_since = Some(self.clock.saturating_sub(2 * self.election));
+            } else if self.is_recent(self.write_overdue_at, 3) {
+                self.loses_writes_since = Some(self.clock.saturating_sub(self.election));
+            }
+        }
+    }
+
+    fn longest_wait(&mut self, seen: &Observation) -> Wait {
+        let commit_wait = self.placement.commit_wait(self.clock);
+        self.track_lost_writes(seen, commit_wait);
         let write_wait = self.loses_writes_since.map_or(Duration::ZERO, |since| self.clock - since);
-        // The driver repeats its notice twice a second.
+        // While a database write is overdue, the driver reports it twice a second. So the stall has ended once a second
+        // passes without a report.
         let database_wait = match self.database_stalled_at {
             Some(at) if self.clock <= at + self.tick.max(Duration::from_secs(1)) => Duration::MAX,
             _ => Duration::ZERO,
@@ -374,7 +396,8 @@ impl Fitness {
         let has_entries = seen.commit > seen.applied;
         let is_stuck = seen.sync_wait.max(database_wait) >= self.election || has_entries && apply_wait >= self.election;
         self.can_lead = self.probes.has_completed() && !is_stuck && !self.is_retiring && !self.is_quarantined;
-        // Causes come before their effects.
+        // One fault often causes several waits: a stalled WAL also keeps entries from being applied. The first long
+        // wait in this list names the cause, so causes come before their effects.
         let waits = [
             (Cause::WalStalled, seen.sync_wait),
             (Cause::WritesLost, write_wait.max(commit_wait)),
@@ -425,30 +448,38 @@ impl Fitness {
         };
         if is_alone_with_it && wait.time >= limit {
             let relapses = match self.stall {
-                Some((_, _, relapses)) if !was_fit => relapses,
-                Some((_, at, relapses)) if self.is_recent(Some(at + self.recovery(relapses)), RELAPSE_ELECTIONS) => {
-                    MAX_RELAPSES.min(relapses + 1)
+                Some(stall) if !was_fit => stall.relapses,
+                Some(stall) if self.is_recent(Some(self.recovered_at(stall)), RELAPSE_ELECTIONS) => {
+                    MAX_RELAPSES.min(stall.relapses + 1)
                 }
                 _ => 0,
             };
-            self.stall = Some((wait.cause, self.clock, relapses));
-            // Until the applier has to wait for the database, the member still serves.
+            self.stall = Some(Stall {
+                cause: wait.cause,
+                last_seen_at: self.clock,
+                relapses,
+            });
+            // While only a database write hangs, the applier continues in memory, and calls complete. So the member is
+            // only degraded until the applier has to wait too.
             return match wait.cause {
                 Cause::DatabaseStalled => Verdict::Degraded(wait.cause),
                 cause => Verdict::Stalled(cause),
             };
         }
-        // Among members of unknown status, nothing will show whether the stall was this member's own.
+        // After a stall of its own, a member stays degraded for a recovery time. If all other voters are of unknown
+        // status, such as etcd, no report can show whether they stalled too, so it skips that time.
         let is_distrusted = !was_fit && is_alone_with_it && seen.voters().any(|id| self.peers.last(id).is_some());
-        let recovering = self
-            .stall
-            .filter(|(_, at, relapses)| is_distrusted && self.clock < *at + self.recovery(*relapses));
-        let cause = self.pace.slowness().or(recovering.map(|(cause, ..)| cause));
+        let recovering = match self.stall {
+            Some(stall) if is_distrusted && self.clock < self.recovered_at(stall) => Some(stall.cause),
+            _ => None,
+        };
+        let cause = self.pace.slowness().or(recovering);
         cause.map_or(Verdict::Fit, Verdict::Degraded)
     }
 
-    fn recovery(&self, relapses: u32) -> Duration {
-        self.election * (self.settings.delays.recovery << relapses)
+    /// When the recovery time after this stall ends.
+    fn recovered_at(&self, stall: Stall) -> Duration {
+        stall.last_seen_at + self.election * (self.settings.delays.recovery << stall.relapses)
     }
 
     /// Path checks cost 20 KB each, so they are frequent only while some member suspects a fault.
@@ -491,7 +522,8 @@ impl Fitness {
 
     /// The last report again, with the current record of transfers. `None` before the first one.
     pub fn repeat_report(&mut self) -> Option<Report> {
-        (self.report.sequence, self.report.transfers) = (self.report.sequence + 1, self.limiter.record());
+        self.report.sequence += 1;
+        self.report.transfers = self.limiter.record();
         (self.report.election_us > 0).then(|| self.report.clone())
     }
 }

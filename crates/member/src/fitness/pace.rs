@@ -22,7 +22,8 @@ struct Mean {
 
 impl Mean {
     fn add(&mut self, sample: Duration) {
-        (self.sum, self.count) = (self.sum.saturating_add(sample), self.count + 1);
+        self.sum = self.sum.saturating_add(sample);
+        self.count += 1;
     }
 
     fn take(&mut self) -> Option<u64> {
@@ -95,15 +96,21 @@ impl Pace {
             others.clone().filter(is_faster).count() >= seen.quorum()
         };
         let margin = self.tick * MARGIN_TENTHS / 10;
+        let is_cpu_slow = is_slower(|speed| speed.scheduling_us, margin);
+        let is_disk_slow = is_slower(|speed| speed.sync_us, margin);
         // Under overload, the queue forms at the slowest member, however small the difference. So lag needs a wide margin.
-        let cause = [
-            (Cause::SlowCpu, is_slower(|speed| speed.scheduling_us, margin)),
-            (Cause::SlowDisk, is_slower(|speed| speed.sync_us, margin)),
-            (Cause::Lagging, is_slower(|speed| speed.lag_us, self.election)),
-        ];
-        self.speed.is_disk_suspect = cause[1].1;
+        let is_lagging = is_slower(|speed| speed.lag_us, self.election);
+        self.speed.is_disk_suspect = is_disk_slow;
         let is_old_reference = sync_us.is_none() && others.clone().any(|other| other.is_disk_suspect);
-        let cause = cause.into_iter().find_map(|(cause, is_slower)| is_slower.then_some(cause));
+        let cause = if is_cpu_slow {
+            Some(Cause::SlowCpu)
+        } else if is_disk_slow {
+            Some(Cause::SlowDisk)
+        } else if is_lagging {
+            Some(Cause::Lagging)
+        } else {
+            None
+        };
         self.score = match cause {
             Some(_) => self.slow_periods.min(self.score + 1),
             None => self.score.saturating_sub(2),

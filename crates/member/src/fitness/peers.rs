@@ -55,10 +55,13 @@ impl Peers {
     }
 
     pub fn receive(&mut self, from: u64, report: Report, clock: Duration) {
-        // Once the last report is stale, any is accepted: the sender may have restarted with an earlier wall clock.
+        // A peer that restarts with an earlier wall clock sends lower sequence numbers than before. So once its last
+        // report is stale, any report is accepted.
         let is_old = self.fresh(from).is_some_and(|last| last.sequence >= report.sequence);
-        if let Some(peer) = self.peers.get_mut(&from).filter(|_| !is_old) {
-            (peer.report, peer.heard_at, peer.is_gone) = (Some(report), clock, false);
+        if !is_old && let Some(peer) = self.peers.get_mut(&from) {
+            peer.report = Some(report);
+            peer.heard_at = clock;
+            peer.is_gone = false;
         }
     }
 
@@ -70,24 +73,28 @@ impl Peers {
 
     pub fn path_checked(&mut self, id: u64, sends_reports: bool) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        (peer.checking_since, peer.is_checked, peer.is_gone) = (None, true, false);
+        peer.checking_since = None;
+        peer.is_checked = true;
+        peer.is_gone = false;
         if !sends_reports {
-            // It may have been rolled back to etcd.
+            // A peer that was rolled back to etcd sends no more reports, so its status becomes unknown again.
             peer.report = None;
         }
     }
 
-    /// This is as good as a path check.
+    /// A large write has gone to this peer and come back, which proves as much as a path check.
     pub fn large_message_passed(&mut self, id: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            (peer.checking_since, peer.is_checked) = (None, true);
+            peer.checking_since = None;
+            peer.is_checked = true;
         }
     }
 
     /// An exit is reported once, possibly before the first tick that knows the peer.
     pub fn gone(&mut self, id: u64) {
         let peer = self.peers.entry(id).or_default();
-        (peer.is_gone, peer.is_checked) = (true, false);
+        peer.is_gone = true;
+        peer.is_checked = false;
     }
 
     pub fn is_gone(&self, id: u64) -> bool {
@@ -130,7 +137,7 @@ impl Peers {
         self.peers.keys().filter_map(|id| self.fresh(*id)).any(|report| report.is_worried)
     }
 
-    /// Of two, the higher one.
+    /// The median of the jitters that the peers report. Of two middle values, it is the higher one.
     pub fn median_jitter(&self) -> Option<Duration> {
         let present = self.peers.values().filter(|peer| !peer.is_gone);
         let mut jitters: Vec<u64> = present.filter_map(|peer| Some(peer.report.as_ref()?.jitter_us)).collect();

@@ -85,7 +85,8 @@ struct Tenure {
 struct Wanted {
     transfer: Transfer,
     since: Duration,
-    /// The patience when the fault began. A faulty leader soon raises every member's jitter, and with it the patience.
+    /// A faulty leader delays its responses to all members. That raises their jitter, and with it
+    /// [`Fitness::patience`], so the fault would postpone its own transfer. This is the patience when the fault began.
     patience: Duration,
 }
 
@@ -135,7 +136,8 @@ impl Fitness {
         self.limiter.pin(target, self.settings.delays.pin);
     }
 
-    /// A leader has told this member to take over. One of unknown status cannot say whether an operator asked for it.
+    /// A leader has told this member to take over. If that leader is of unknown status, such as etcd, it cannot report
+    /// whether an operator ran `move-leader`. This member assumes so, and pins itself unless it is an arbiter.
     pub fn asked_to_lead(&mut self, leader: MemberId) {
         if self.peers.last(leader.0).is_none() && self.settings.priority > 0 {
             self.pin(MemberId(self.id));
@@ -181,7 +183,8 @@ impl Fitness {
     fn cannot_replicate(&self, seen: &Observation) -> bool {
         let reached = seen.voters().filter(|id| *id == self.id || self.peers.reaches(*id)).count();
         let unknown = seen.voters().filter(|id| *id != self.id && self.peers.last(*id).is_none()).count();
-        // A stream that replaces a blocked one lets a few entries commit, but the followers keep waiting.
+        // When a new stream replaces a blocked one, a few entries commit, which resets the commit wait although the
+        // fault remains. The followers still report that they wait, so that counts too.
         let do_followers_wait = self.served(seen).voters + unknown < seen.quorum();
         reached < seen.quorum() && (do_followers_wait || self.placement.commit_wait(self.clock) >= self.election)
     }
@@ -221,7 +224,8 @@ impl Fitness {
         let waited = self.clock - wanted.since;
         let is_due = match transfer.cause {
             TransferCause::Arbiter => true,
-            // After half an election timeout, the candidate's own report would show a fault that it shares.
+            // The candidate may have the same fault as this leader. Its report would show that within half an election
+            // timeout, so the leader waits at least that long.
             TransferCause::CannotReplicate => {
                 let outage = self.placement.commit_wait(self.clock).max(waited + self.election);
                 outage >= wanted.patience && waited >= self.election / 2

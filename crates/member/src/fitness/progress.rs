@@ -53,7 +53,8 @@ impl Probes {
         self.has_completed
     }
 
-    /// Latencies depend on the leader, which may also have been replaced for causing them.
+    /// A new leader may be nearer or farther, and the old one may have been replaced for its delays. So a leader change
+    /// discards the measured latencies.
     pub fn follow(&mut self, leader: u64) {
         if leader != 0 && std::mem::replace(&mut self.leader, leader) != leader {
             self.latencies.clear();
@@ -78,7 +79,7 @@ impl Probes {
         }
         // After a disk has lost committed entries, an earlier probe would wait for an index that no longer exists.
         self.unapplied.iter_mut().for_each(|probe| probe.index = probe.index.min(index));
-        // The oldest probes show the lag, so the newest one makes room.
+        // While the applier lags, this list fills up. The lag is the age of the oldest probe, so the newest is dropped.
         self.unapplied.truncate(MAX_PROBES - 1);
         self.unapplied.push_back(Unapplied {
             index,
@@ -90,7 +91,8 @@ impl Probes {
     /// Returns when the newest probe that this index completes was sent.
     pub fn applied(&mut self, index: u64, clock: Duration) -> Option<Duration> {
         if index > self.applied {
-            (self.applied, self.applied_clock) = (index, clock);
+            self.applied = index;
+            self.applied_clock = clock;
         }
         let completed = std::iter::from_fn(|| self.unapplied.pop_front_if(|probe| probe.index <= index)).last()?;
         self.has_completed = true;

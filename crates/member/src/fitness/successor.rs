@@ -127,7 +127,8 @@ impl Fitness {
             };
         };
         let Reason::Automatic(cause) = reason else {
-            // Shortly after an election, a voter has not yet reported that it can lead.
+            // A leader may leave shortly after an election, before any voter has reported that it can lead. So a voter
+            // that has all committed entries is eligible too.
             return report.can_lead || candidate.member.matched >= seen.commit;
         };
         let id = candidate.member.id.0;
@@ -212,10 +213,13 @@ impl Fitness {
     pub fn is_reluctant(&self, voters: &[u64]) -> bool {
         let is_preferred = |id: &u64| {
             let other = self.rank(*id);
-            match self.settings.priority {
-                _ if self.is_quarantined => *id != self.id,
-                0 => other.priority.0 > 0,
-                own => other.priority.0 >= own && 2 * other.election <= self.election,
+            let Reverse(other_priority) = other.priority;
+            if self.is_quarantined {
+                *id != self.id
+            } else if self.settings.priority == 0 {
+                other_priority > 0
+            } else {
+                other_priority >= self.settings.priority && 2 * other.election <= self.election
             }
         };
         voters.iter().any(is_preferred) || self.is_recent(self.placement.forced_at, ABSTAIN_ELECTIONS)

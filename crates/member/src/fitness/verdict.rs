@@ -31,26 +31,33 @@ impl Cause {
 
     /// The name in logs and metrics.
     pub fn name(self) -> &'static str {
-        self.texts().0
+        match self {
+            Cause::NoQuorum => "no-quorum",
+            Cause::EntriesLost => "entries-lost",
+            Cause::WritesLost => "writes-lost",
+            Cause::WalStalled => "wal-stalled",
+            Cause::DatabaseStalled => "database-stalled",
+            Cause::ApplyStalled => "apply-stalled",
+            Cause::SlowDisk => "slow-disk",
+            Cause::SlowCpu => "slow-cpu",
+            Cause::Lagging => "lagging",
+            Cause::Damaged => "damaged",
+        }
     }
 
     /// What the member has observed, as a clause about it.
     pub fn description(self) -> &'static str {
-        self.texts().1
-    }
-
-    fn texts(self) -> (&'static str, &'static str) {
         match self {
-            Cause::NoQuorum => ("no-quorum", "no leader confirms its reads"),
-            Cause::EntriesLost => ("entries-lost", "the leader's entries do not reach it"),
-            Cause::WritesLost => ("writes-lost", "its writes do not reach the other members"),
-            Cause::WalStalled => ("wal-stalled", "a write to its WAL does not complete"),
-            Cause::DatabaseStalled => ("database-stalled", "a write to its database does not complete"),
-            Cause::ApplyStalled => ("apply-stalled", "it does not apply committed entries"),
-            Cause::SlowDisk => ("slow-disk", "its WAL syncs are far slower than the other members'"),
-            Cause::SlowCpu => ("slow-cpu", "it waits far longer for a CPU than the other members"),
-            Cause::Lagging => ("lagging", "it applies entries far later than the other members"),
-            Cause::Damaged => ("damaged", "its data is damaged"),
+            Cause::NoQuorum => "no leader confirms its reads",
+            Cause::EntriesLost => "the leader's entries do not reach it",
+            Cause::WritesLost => "its writes do not reach the other members",
+            Cause::WalStalled => "a write to its WAL does not complete",
+            Cause::DatabaseStalled => "a write to its database does not complete",
+            Cause::ApplyStalled => "it does not apply committed entries",
+            Cause::SlowDisk => "its WAL syncs are far slower than the other members'",
+            Cause::SlowCpu => "it waits far longer for a CPU than the other members",
+            Cause::Lagging => "it applies entries far later than the other members",
+            Cause::Damaged => "its data is damaged",
         }
     }
 }

@@ -41,9 +41,10 @@ const PROMPT_RECONNECT: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A retry has the deadline of its first attempt, give or take the difference in transit time.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(50);
-/// A client that stays is checked again after the first of these times, which doubles up to the second.
+/// A client that stays is checked again after this time, which doubles up to [`MAX_STAY_TIMEOUT`].
 /// Its other endpoints may be back, or the call that returned may have been another client's.
-const STAY_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(10));
+const MIN_STAY_TIMEOUT: Duration = Duration::from_millis(300);
+const MAX_STAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// While this many refused calls are remembered, no further call is refused. It also bounds the remembered clients.
 const MAX_REFUSALS: usize = 65_536;
 /// grpc-go keeps up to 256 KiB of a call for its retry.
@@ -160,8 +161,43 @@ impl Visit {
     }
 }
 
-/// The earliest time at which the connection of a refused call's retry can have opened, and the call's deadline.
-type Refusal = (Duration, Option<Duration>);
+/// A connection that has had its GOAWAY.
+#[derive(Debug)]
+struct Drained {
+    at: Duration,
+    visit: Visit,
+}
+
+/// A call and its retry have the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct CallKey {
+    client: u64,
+    digest: u64,
+}
+
+impl CallKey {
+    fn of(connection: Connection, call: Call) -> CallKey {
+        CallKey {
+            client: connection.client,
+            digest: call.digest,
+        }
+    }
+}
+
+/// A refused call, whose retry may return to this member.
+#[derive(Debug)]
+struct Refusal {
+    /// The earliest time at which the retry's connection can have opened.
+    since: Duration,
+    deadline: Option<Duration>,
+}
+
+/// When to forget the oldest refusal with this key.
+#[derive(Debug)]
+struct RefusalExpiry {
+    at: Duration,
+    key: CallKey,
+}
 
 #[derive(Debug, Default)]
 pub struct Redirector {
@@ -169,11 +205,11 @@ pub struct Redirector {
     verdict: Verdict,
     are_others_fit: bool,
     visits: BTreeMap<Connection, Visit>,
-    /// The connections whose successor is expected, each with the time of its GOAWAY. They may have closed.
-    expected: BTreeMap<Connection, (Duration, Visit)>,
+    /// The connections whose successor is expected. They may have closed.
+    expected: BTreeMap<Connection, Drained>,
     /// By client and digest, oldest first.
-    refusals: BTreeMap<(u64, u64), VecDeque<Refusal>>,
-    refusal_order: VecDeque<(Duration, (u64, u64))>,
+    refusals: BTreeMap<CallKey, VecDeque<Refusal>>,
+    refusal_order: VecDeque<RefusalExpiry>,
     /// The clients that were sent away since this member became unfit.
     redirected: BTreeSet<u64>,
     /// The open connections whose client has done without this member for a check and a long hold.
@@ -208,16 +244,19 @@ impl Redirector {
         let previous = self.take_previous(now, connection.client);
         let visit = self.visits.entry(connection).or_default();
         visit.opened_at = Some(now);
-        let Some((previous, (drained_at, last))) = previous else {
-            // A short-lived client then finishes with the other members, and meets no second unfit one.
+        let Some((previous, drained)) = previous else {
+            // A client that was sent away may connect again later, as a new short-lived process. During a short hold,
+            // it finishes with the other members, and meets no second unfit one.
             return self.redirected.contains(&connection.client).then_some(Hold {
                 delay: CHECK_HOLD,
                 window: Duration::ZERO,
             });
         };
-        (visit.stays_since, visit.stay_timeout) = (last.stays_since, last.stay_timeout);
+        let last = drained.visit;
+        visit.stays_since = last.stays_since;
+        visit.stay_timeout = last.stay_timeout;
         let id = *visit.first.insert(last.first.unwrap_or(previous.id));
-        let is_prompt = now <= drained_at + PROMPT_RECONNECT;
+        let is_prompt = now <= drained.at + PROMPT_RECONNECT;
         if last.stays_since.is_some() || last.has_served && last.refused.is_none() {
             return None;
         }
@@ -225,7 +264,8 @@ impl Redirector {
             visit.parks = if last.has_served { 0 } else { last.parks };
             visit.has_alternative = last.has_passed_check();
         }
-        // Two checks in a row would keep a busy client in checks forever.
+        // A refusal leads to a check, in whose window a busy client has another call refused. It would stay in checks
+        // forever, so a prompt reconnection after a check gets a long hold.
         visit.is_check = !is_prompt || last.refused.is_some() && !last.is_check;
         let hold = if visit.is_check {
             Hold {
@@ -238,7 +278,8 @@ impl Redirector {
             } else {
                 SHORT_PARK_HOLDS
             };
-            (visit.parks, visit.stay_timeout) = (holds.min(visit.parks + 1), Duration::ZERO);
+            visit.parks = holds.min(visit.parks + 1);
+            visit.stay_timeout = Duration::ZERO;
             Hold {
                 delay: PARK_HOLDS[visit.parks - 1],
                 window: PARK_WINDOW,
@@ -253,14 +294,21 @@ impl Redirector {
     }
 
     /// Removes the connection that a new one of this client most likely follows.
-    fn take_previous(&mut self, now: Duration, client: u64) -> Option<(Connection, (Duration, Visit))> {
-        self.expected.retain(|_, (at, _)| now < *at + RECONNECT_TIMEOUT);
+    fn take_previous(&mut self, now: Duration, client: u64) -> Option<(Connection, Drained)> {
+        self.expected.retain(|_, drained| now < drained.at + RECONNECT_TIMEOUT);
         let own = Connection { client, id: 0 }..=Connection { client, id: u64::MAX };
-        // It may follow any of them, so a long hold could hit a client that has no alternative.
-        if self.expected.range(own.clone()).any(|(_, (_, visit))| !visit.has_passed_check()) {
-            self.expected.range_mut(own.clone()).for_each(|(_, (_, visit))| visit.parks = 0);
+        // Processes with the same address and certificate count as one client, and the new connection may be any
+        // one's. If one has not passed its check, it may have no alternative, so all go back to the shortest hold.
+        if self
+            .expected
+            .range(own.clone())
+            .any(|(_, drained)| !drained.visit.has_passed_check())
+        {
+            for (_, drained) in self.expected.range_mut(own.clone()) {
+                drained.visit.parks = 0;
+            }
         }
-        let previous = *self.expected.range(own).max_by_key(|(_, (at, _))| *at)?.0;
+        let (&previous, _) = self.expected.range(own).max_by_key(|(_, drained)| drained.at)?;
         self.expected.remove_entry(&previous)
     }
 
@@ -280,9 +328,11 @@ impl Redirector {
         if self.equal_refusals(connection, call).any(is_same) {
             self.update(connection, |visit| {
                 if !visit.stays(now) {
-                    visit.stay_timeout = (2 * visit.stay_timeout).clamp(STAY_TIMEOUTS.0, STAY_TIMEOUTS.1);
+                    visit.stay_timeout = (2 * visit.stay_timeout).clamp(MIN_STAY_TIMEOUT, MAX_STAY_TIMEOUT);
                 }
-                (visit.stays_since, visit.has_alternative, visit.parks) = (Some(now), false, 0);
+                visit.stays_since = Some(now);
+                visit.has_alternative = false;
+                visit.parks = 0;
             });
         }
     }
@@ -291,7 +341,8 @@ impl Redirector {
     pub fn reconsider(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
         let is_own_client = call.retries == Retries::Many && !call.can_be_held;
         if self.verdict == Verdict::Stalled(Cause::Damaged) {
-            // A quarantined member may complete the call, and another one would refuse the retry.
+            // The client retries only once, and might reach a member that refuses the call too. A quarantined member
+            // may still complete the call, so it serves it unless the others are known to be fit.
             if call.retries == Retries::Once && call.can_be_held && !self.are_others_fit {
                 return Decision::Serve;
             }
@@ -324,14 +375,16 @@ impl Redirector {
         if call.retries == Retries::Never {
             return self.dismiss(now, connection, call, visit);
         }
-        // Another stalled member would refuse the only retry.
+        // If a client retries only once and reaches another stalled member, the second refusal becomes an error.
         let has_safe_retry = call.retries != Retries::Once || self.are_others_fit || visit.has_alternative;
         let due = match visit.window_ends {
-            // A waiting client sends its calls in any order, so one that is new says nothing yet.
+            // A client that has waited for this connection sends its calls in any order. The refused call may still
+            // return after this one, so the decision waits.
             Some(end) if has_safe_retry || latest <= now => {
                 end.min(call.arrived + (call.budget(self.request_timeout) / 2).min(CHECK_WINDOW))
             }
-            // A later retry could find the client's next connection open, and return to this member.
+            // This connection has had a refusal, so the client is reconnecting. If this call were refused later, its
+            // retry could find that next connection open, and return to this member.
             _ if call.can_be_held && visit.refused.is_some() => now,
             _ if now < latest && call.retries == Retries::Many => return Decision::Serve,
             _ => latest,
@@ -378,7 +431,8 @@ impl Redirector {
     /// The connection is not grpc-go's, so a hold that it got was meant for another client.
     pub fn release(&mut self, connection: Connection) {
         if let Some(visit) = self.visits.get_mut(&connection) {
-            (visit.window_ends, visit.has_alternative) = (None, false);
+            visit.window_ends = None;
+            visit.has_alternative = false;
         }
     }
 
@@ -398,12 +452,18 @@ impl Redirector {
     }
 
     fn refuse(&mut self, now: Duration, connection: Connection, call: Call) {
-        let key = (connection.client, call.digest);
+        let key = CallKey::of(connection, call);
         let drained_at = self.visits.get(&connection).and_then(|visit| visit.drained_at);
         // The retry of a call that has waited may use a connection that was opened meanwhile.
         let since = drained_at.map_or(now, |at| at.max(call.arrived));
-        self.refusals.entry(key).or_default().push_back((since, call.deadline));
-        self.refusal_order.push_back((now, key));
+        self.refusals.entry(key).or_default().push_back(Refusal {
+            since,
+            deadline: call.deadline,
+        });
+        self.refusal_order.push_back(RefusalExpiry {
+            at: now + RETRY_TIMEOUT,
+            key,
+        });
         let deadline = call.deadline.unwrap_or(Duration::MAX);
         self.update(connection, |visit| {
             visit.end_stay();
@@ -418,33 +478,34 @@ impl Redirector {
         let visit = self.visits.entry(connection).or_default();
         if visit.drained_at.is_none() {
             visit.drained_at = Some(now);
-            self.expected.insert(connection, (now, *visit));
+            self.expected.insert(connection, Drained { at: now, visit: *visit });
         }
         if self.redirected.len() < MAX_REFUSALS {
             self.redirected.insert(connection.client);
         }
     }
 
-    /// Calls that a distant client sent before the GOAWAY reached it still arrive before its next connection.
+    /// A distant client keeps sending calls until the GOAWAY reaches it. Its next connection must inherit what those
+    /// calls show, so this also changes the copy in `expected`.
     fn update(&mut self, connection: Connection, change: impl FnOnce(&mut Visit)) {
         let visit = self.visits.entry(connection).or_default();
         change(visit);
-        if let Some((_, expected)) = self.expected.get_mut(&connection) {
-            *expected = *visit;
+        if let Some(drained) = self.expected.get_mut(&connection) {
+            drained.visit = *visit;
         }
     }
 
     /// The deadlines of the refused calls that this one may repeat. Older connections may carry equal calls.
     fn equal_refusals(&self, connection: Connection, call: Call) -> impl Iterator<Item = Option<Duration>> {
         let opened_at = self.visits.get(&connection).and_then(|visit| visit.opened_at);
-        let refusals = self.refusals.get(&(connection.client, call.digest)).into_iter().flatten();
+        let refusals = self.refusals.get(&CallKey::of(connection, call)).into_iter().flatten();
         refusals
-            .filter(move |(at, _)| Some(*at) <= opened_at)
-            .map(|(_, deadline)| *deadline)
+            .filter(move |refusal| Some(refusal.since) <= opened_at)
+            .map(|refusal| refusal.deadline)
     }
 
     fn forget_refusals(&mut self, now: Duration) {
-        while let Some((_, key)) = self.refusal_order.pop_front_if(|(at, _)| now >= *at + RETRY_TIMEOUT) {
+        while let Some(RefusalExpiry { key, .. }) = self.refusal_order.pop_front_if(|expiry| now >= expiry.at) {
             let refused = self.refusals.entry(key).or_default();
             refused.pop_front();
             if refused.is_empty() {
