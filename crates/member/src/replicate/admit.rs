@@ -30,7 +30,8 @@ impl Replicator {
 
     pub(super) fn submit(&mut self, writes: Vec<Submission>, effects: &mut Effects) {
         let is_open = self.is_admitting();
-        let (mut admitted, mut exempt) = (Vec::with_capacity(writes.len()), Vec::new());
+        let mut admitted = Vec::with_capacity(writes.len());
+        let mut exempt = Vec::new();
         for write in writes {
             if self.is_stopping() {
                 self.refuse_one(write.id(), Refusal::Stopped, effects);
@@ -70,7 +71,9 @@ impl Replicator {
     /// limits itself before that; etcd and earlier releases do not. Fenced writes also wait there during a leadership
     /// transfer, which may fail.
     pub(super) fn queue_forwarded(&mut self, message: &mut Message, effects: &mut Effects) {
-        let (from, fence, is_transferring) = (message.from(), message.term(), !self.has_accepting_leader());
+        let from = message.from();
+        let fence = message.term();
+        let is_transferring = !self.has_accepting_leader();
         let is_congested = self.backlog.bytes() >= self.write_budget / 4
             || self.unapplied() > MAX_UNAPPLIED
             || self.queue.has_identity(from);

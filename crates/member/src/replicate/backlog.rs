@@ -30,8 +30,10 @@ pub(super) struct Backlog {
 }
 
 pub(super) fn summary_of(entry: &Entry) -> Summary {
-    let request = entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal);
-    request.and_then(summarize).unwrap_or_default()
+    if entry.r#type() != EntryType::EntryNormal {
+        return Summary::default();
+    }
+    entry.data.clone().and_then(summarize).unwrap_or_default()
 }
 
 impl Backlog {
@@ -54,7 +56,9 @@ impl Backlog {
         let Some(first) = entries.first() else { return };
         self.truncate(first.index());
         for entry in entries {
-            let (index, cost, summary) = (entry.index(), cost(entry.data().len()), summary_of(entry));
+            let index = entry.index();
+            let cost = cost(entry.data().len());
+            let summary = summary_of(entry);
             self.bytes += cost;
             self.rule_changes += usize::from(summary.changes_rules());
             self.window.logged(ProposalId(summary.id));

@@ -34,8 +34,8 @@ impl Replicator {
         if first.index() <= self.own_removal {
             self.own_removal = 0;
         }
-        if let Some((index, _)) = removals(entries).find(|(_, member)| *member == self.member.0) {
-            self.own_removal = index;
+        if let Some(removal) = removals(entries).find(|removal| removal.member == self.member.0) {
+            self.own_removal = removal.index;
         }
     }
 
@@ -58,13 +58,15 @@ impl Replicator {
         if self.role != Role::Leader {
             return false;
         }
-        let Some((removal, member)) = removals(entries).find(|(_, member)| *member != self.member.0) else {
+        let Some(removal) = removals(entries).find(|removal| removal.member != self.member.0) else {
             return false;
         };
+        let member = removal.member;
         let peers = self.status().peers;
         // Raft forgets who is active at each quorum check, and in the transfer that precedes a leader's removal.
+        // A running member can then look inactive, so a recent status report counts too.
         let is_heard = self.fitness().is_some_and(|fitness| fitness.hears(MemberId(member)));
-        // A learner accepts no writes from clients.
+        // A learner accepts no writes from clients, so it has no proposals to wait for.
         if !peers
             .iter()
             .any(|peer| peer.id.0 == member && (peer.is_active || is_heard) && !peer.is_learner)
@@ -74,7 +76,7 @@ impl Replicator {
         self.departure = Departure {
             withheld: Vec::new(),
             member,
-            removal,
+            removal: removal.index,
             last: None,
             deadline_tick: self.ticks + DEPARTURE_TIMEOUT_TICKS,
         };

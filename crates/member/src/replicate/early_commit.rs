@@ -16,6 +16,7 @@ use api::pb::raftpb::{Message, MessageType};
 use raft::Role;
 use raft::progress::ProgressState;
 
+use super::entries::Position;
 use super::{Effects, Replicator};
 
 /// In `reject_hint` of a MsgHeartbeatResp or a MsgReadIndex, where Raft does not use it: the sender commits early.
@@ -26,8 +27,8 @@ const MAX_WAITING_REQUESTS: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct EarlyCommit {
     is_enabled: bool,
-    /// The term and index of the newest announcement that this member has received.
-    received: (u64, u64),
+    /// The newest announcement that this member has received.
+    received: Position,
     leading: Leading,
 }
 
@@ -39,10 +40,16 @@ struct Leading {
     followers: BTreeMap<u64, u64>,
     /// The members whose last heartbeat response lacked the declaration.
     unsupporting: BTreeSet<u64>,
-    /// Read index requests that wait until the index with them is committed here.
-    waiting: VecDeque<(u64, Message)>,
+    waiting: VecDeque<WaitingRequest>,
     /// This step handles a follower's acknowledgement.
     is_acknowledged: bool,
+}
+
+/// A peer's read index request, which waits until this leader has committed `announced`.
+#[derive(Debug)]
+struct WaitingRequest {
+    announced: u64,
+    request: Message,
 }
 
 impl EarlyCommit {
@@ -109,12 +116,16 @@ impl Replicator {
 
     pub(super) fn receive_announcement(&mut self, message: &Message) {
         if self.early.is_enabled && message.term() == self.term() {
-            self.early.received = self.early.received.max((message.term(), message.index()));
+            let announced = Position {
+                term: message.term(),
+                index: message.index(),
+            };
+            self.early.received = self.early.received.max(announced);
         }
     }
 
     pub(super) fn commit_early(&mut self) {
-        let (term, index) = self.early.received;
+        let Position { term, index } = self.early.received;
         self.node.commit_synced(term, index);
     }
 
@@ -125,7 +136,8 @@ impl Replicator {
             return;
         }
         let own = self.node.progress().find(|(id, _)| *id == self.member.0);
-        let (synced, state) = (own.map_or(0, |(_, own)| own.matched), self.node.basic_status().hard_state);
+        let synced = own.map_or(0, |(_, own)| own.matched);
+        let state = self.node.basic_status().hard_state;
         if synced <= state.commit() || !self.knows_commit_index() || self.node.has_pending_conf_change() {
             return;
         }
@@ -141,12 +153,14 @@ impl Replicator {
             let Some(told) = leading.followers.get_mut(&id).filter(|told| **told < synced) else {
                 continue;
             };
-            // Reads wait for what is announced, and must not wait until a follower has caught up.
+            // Reads wait for every announced entry. If a lagging follower were told of entries that it has not been
+            // sent, reads could have to wait until it has caught up.
             let was_sent = progress.state == ProgressState::Replicate && progress.next > synced;
             if !was_sent || progress.is_learner || !self.node.is_quorum_with(id) {
                 continue;
             }
-            (*told, leading.announced) = (synced, synced);
+            *told = synced;
+            leading.announced = synced;
             effects.send(Message {
                 r#type: Some(MessageType::MsgHeartbeat as i32),
                 from: Some(self.member.0),
@@ -172,14 +186,14 @@ impl Replicator {
                 ..self.read_index_response(request)
             });
         } else if self.early.leading.waiting.len() < MAX_WAITING_REQUESTS {
-            self.early.leading.waiting.push_back((announced, request));
+            self.early.leading.waiting.push_back(WaitingRequest { announced, request });
         }
     }
 
     pub(super) fn serve_waiting_requests(&mut self, effects: &mut Effects) {
         let committed = self.node.basic_status().hard_state.commit();
-        while let Some((_, request)) = self.early.leading.waiting.pop_front_if(|(index, _)| *index <= committed) {
-            self.serve_read_index(request, effects);
+        while let Some(waiting) = self.early.leading.waiting.pop_front_if(|waiting| waiting.announced <= committed) {
+            self.serve_read_index(waiting.request, effects);
         }
     }
 

@@ -86,9 +86,15 @@ pub(super) struct Elections {
     heard_at: Duration,
     /// Counted in ticks, so that a member that was paused does not blame its leader.
     silent_ticks: u32,
-    /// Why and since when a new leader is needed.
-    pending: Option<(ElectionCause, Duration)>,
+    pending: Option<Pending>,
     candidacy: Option<Candidacy>,
+}
+
+/// Why and since when a new leader is needed.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    cause: ElectionCause,
+    since: Duration,
 }
 
 /// This member's part in a staggered election.
@@ -114,13 +120,21 @@ impl Elections {
             term,
             heard_at: Duration::ZERO,
             silent_ticks: 0,
-            pending: Some((ElectionCause::Startup, Duration::ZERO)),
+            pending: Some(Pending {
+                cause: ElectionCause::Startup,
+                since: Duration::ZERO,
+            }),
             candidacy: None,
         }
     }
 
     pub fn knows(&self, leader: u64, term: u64) -> bool {
-        (self.leader, self.term) == (leader, term)
+        self.leader == leader && self.term == term
+    }
+
+    /// Records why a new leader is needed, unless an earlier cause is still pending.
+    fn need_leader(&mut self, cause: ElectionCause, since: Duration) {
+        self.pending.get_or_insert(Pending { cause, since });
     }
 
     pub fn is_campaigning(&self) -> bool {
@@ -129,7 +143,9 @@ impl Elections {
 
     /// Records that the leader of this term is alive.
     pub fn heard(&mut self, term: u64, now: Duration) {
-        (self.heard_at, self.silent_ticks, self.candidacy) = (now, 0, None);
+        self.heard_at = now;
+        self.silent_ticks = 0;
+        self.candidacy = None;
         if term == self.term {
             self.pending = None;
         }
@@ -154,7 +170,8 @@ impl Replicator {
         if self.role == Role::Leader {
             return self.elections.heard(self.term(), self.now);
         }
-        // Each new term restarts Raft's timer, so a candidate that cannot win could delay this member for ever.
+        // A reluctant member lets the others campaign first. But a candidate that cannot win may keep starting terms,
+        // each of which restarts Raft's timer here. So this member holds back for only three election timeouts.
         if self.is_reluctant() && self.elections.silent_ticks < 3 * self.intervals.election {
             // Later than any random timeout of the others, and different for each member and term.
             let election = u64::from(self.intervals.election);
@@ -164,7 +181,7 @@ impl Replicator {
         self.elections.silent_ticks = self.elections.silent_ticks.saturating_add(1);
         if self.elections.silent_ticks == self.intervals.election {
             let heard_at = self.elections.heard_at;
-            self.elections.pending.get_or_insert((ElectionCause::LeaderTimeout, heard_at));
+            self.elections.need_leader(ElectionCause::LeaderTimeout, heard_at);
             // The other followers tick at other moments, and ignore pre-votes until a full timeout has passed.
             self.stagger(self.now.max(heard_at + self.intervals.tick * self.intervals.election), effects);
         }
@@ -184,7 +201,7 @@ impl Replicator {
         if peer.0 != self.elections.leader || peer == self.member {
             return;
         }
-        self.elections.pending.get_or_insert((ElectionCause::LeaderDisconnected, self.now));
+        self.elections.need_leader(ElectionCause::LeaderDisconnected, self.now);
         if self.may_stagger() {
             let _ = self.node.forget_leader();
             self.stagger(self.now, effects);
@@ -233,7 +250,8 @@ impl Replicator {
     /// Starts a pre-vote. Returns false if Raft does not let this member campaign now.
     fn campaign(&mut self) -> bool {
         if let Some(own) = &mut self.elections.candidacy {
-            (own.next_campaign, own.has_yielded) = (self.now + own.round, false);
+            own.next_campaign = self.now + own.round;
+            own.has_yielded = false;
         }
         let _ = self.node.campaign();
         self.node.basic_status().soft_state.role == Role::PreCandidate
@@ -244,7 +262,7 @@ impl Replicator {
     pub(super) fn admits_vote(&mut self, message: &Message, kind: MessageType) -> bool {
         let is_transfer = kind == MessageType::MsgTimeoutNow || !message.context().is_empty();
         if is_transfer && message.term() >= self.term() {
-            self.elections.pending.get_or_insert((ElectionCause::LeaderTransfer, self.now));
+            self.elections.need_leader(ElectionCause::LeaderTransfer, self.now);
         }
         let from = message.from();
         if kind == MessageType::MsgTimeoutNow && message.term() == self.term() {
@@ -253,9 +271,13 @@ impl Replicator {
         let is_this_election = self.may_stagger() && message.term() == self.term() + 1;
         let logs = (message.log_term(), message.index()).cmp(&(self.node.last_term(), self.node.last_index()));
         let is_better = logs.then(self.rank(self.member.0).cmp(&self.rank(from))).is_gt();
-        // Without the old leader and this member, five voters still have a quorum.
+        // Five voters still have a quorum without the old leader and this member. So there, a reluctant member need
+        // not compete with a worse candidate.
         let is_dispensable = self.is_reluctant() && self.node.voters().len() > 4;
-        let Some(own) = self.elections.candidacy.as_mut().filter(|_| is_this_election) else {
+        if !is_this_election {
+            return true;
+        }
+        let Some(own) = &mut self.elections.candidacy else {
             return true;
         };
         match kind {
@@ -269,7 +291,9 @@ impl Replicator {
             MessageType::MsgPreVote if is_dispensable || logs.is_eq() && own.outranked.contains(&from) => true,
             // The sender has lost the leader too, so it would vote for this member now.
             MessageType::MsgPreVote if !is_better && !own.has_yielded => {
-                own.outranked.extend((logs.is_eq() && from < self.member.0).then_some(from));
+                if logs.is_eq() && from < self.member.0 {
+                    own.outranked.push(from);
+                }
                 !self.campaign()
             }
             _ => true,
@@ -279,11 +303,15 @@ impl Replicator {
     /// Raft has no leader any more. `self.role` is still the role from before.
     pub(super) fn leader_lost(&mut self) {
         if self.role == Role::Leader && self.term() == self.elections.term {
-            // It has waited for an election timeout already, and is probably partitioned.
+            // This leader has stepped down, because no quorum responded for an election timeout. It is probably
+            // partitioned, so it skips the fast failover, in which callers would wait for a successor.
             self.elections.silent_ticks = u32::MAX;
-            self.elections.pending = Some((ElectionCause::QuorumLost, self.now));
+            self.elections.pending = Some(Pending {
+                cause: ElectionCause::QuorumLost,
+                since: self.now,
+            });
         }
-        self.elections.pending.get_or_insert((ElectionCause::HigherTerm, self.now));
+        self.elections.need_leader(ElectionCause::HigherTerm, self.now);
     }
 
     /// Reports an election once its winner is known.
@@ -293,7 +321,10 @@ impl Replicator {
             return;
         }
         if term > self.elections.term {
-            let (cause, since) = self.elections.pending.unwrap_or((ElectionCause::HigherTerm, self.now));
+            let Pending { cause, since } = self.elections.pending.unwrap_or(Pending {
+                cause: ElectionCause::HigherTerm,
+                since: self.now,
+            });
             effects.push(Effect::Elected(Election {
                 cause,
                 leader: MemberId(self.leader),
@@ -301,7 +332,8 @@ impl Replicator {
                 took: self.now.saturating_sub(since),
             }));
         }
-        (self.elections.leader, self.elections.term) = (self.leader, term);
+        self.elections.leader = self.leader;
+        self.elections.term = term;
         self.elections.heard(term, self.now);
     }
 }

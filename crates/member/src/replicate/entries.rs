@@ -6,6 +6,13 @@ use prost::Message;
 
 use super::{Committed, EntryKind, Proposal, ProposalId};
 
+/// The position of an entry. Positions are ordered by term, then by index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub term: u64,
+    pub index: u64,
+}
+
 pub(super) fn entry_kind(entry: &raftpb::Entry) -> Option<EntryKind> {
     match EntryType::try_from(entry.r#type.unwrap_or(0)) {
         Ok(EntryType::EntryNormal) => Some(EntryKind::Normal),
@@ -52,20 +59,28 @@ pub(super) fn committed(entry: &raftpb::Entry, kind: EntryKind) -> Committed {
     }
 }
 
-/// The index and the member ID of each entry that removes a member.
-pub(super) fn removals(entries: &[raftpb::Entry]) -> impl Iterator<Item = (u64, u64)> {
+/// An entry that removes a member.
+pub(super) struct Removal {
+    pub index: u64,
+    pub member: u64,
+}
+
+pub(super) fn removals(entries: &[raftpb::Entry]) -> impl Iterator<Item = Removal> {
     entries
         .iter()
         .filter(|entry| entry_kind(entry) == Some(EntryKind::ConfChange))
         .filter_map(|entry| {
             let change = raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default()).ok()?;
             let removes = change.r#type() == ConfChangeType::ConfChangeRemoveNode;
-            removes.then(|| (entry.index(), change.node_id()))
+            removes.then(|| Removal {
+                index: entry.index(),
+                member: change.node_id(),
+            })
         })
 }
 
 /// The members that the entries up to index `commit` remove.
 pub(super) fn removed(entries: &[raftpb::Entry], commit: u64) -> Vec<u64> {
-    let committed = removals(entries).take_while(|(index, _)| *index <= commit);
-    committed.map(|(_, member)| member).collect()
+    let committed = removals(entries).take_while(|removal| removal.index <= commit);
+    committed.map(|removal| removal.member).collect()
 }

@@ -20,8 +20,13 @@ pub(super) struct Health {
     fitness: Fitness,
     /// Otherwise the member behaves like etcd: it judges nothing, and the status of all its peers is unknown.
     is_enabled: bool,
-    /// One WAL batch at a time is timed: this one, since then.
-    timed_sync: Option<(LogAck, Duration)>,
+    /// One WAL batch at a time is timed.
+    timed_sync: Option<TimedSync>,
+}
+
+struct TimedSync {
+    ack: LogAck,
+    since: Duration,
 }
 
 impl Health {
@@ -46,7 +51,8 @@ impl Health {
 impl Replicator {
     /// Makes this member judge its fitness, and exchange reports with its peers. Call it before the first step.
     pub fn enable_fitness(&mut self, settings: Settings) {
-        // Request IDs begin with the startup time.
+        // After a restart, the reports need higher sequence numbers than before. Below the member's prefix, a request
+        // ID begins with the startup time, so it provides one.
         let sequence = self.ids.next() & (u64::MAX >> 16);
         let Intervals { tick, election, .. } = self.intervals;
         self.health.fitness = Fitness::new(self.member, settings, tick, election, sequence);
@@ -72,7 +78,8 @@ impl Replicator {
     pub fn successor(&self) -> Option<MemberId> {
         let mut seen = self.observe();
         if self.removed {
-            // Reports no longer age here. A voter that lacks the removal may have failed just before it.
+            // A removed member's fitness clock stands still, so the last report of a voter that has failed stays fresh.
+            // Only a voter that has acknowledged the removal is known to have been running.
             seen.members.retain(|member| member.matched >= self.own_removal);
         }
         Some(self.health.fitness.successor(&seen, Reason::Leaving)?.id)
@@ -118,14 +125,18 @@ impl Replicator {
         self.progress.set_longest_wait(actions.wait);
         effects.extend(actions.verdict.map(Effect::Verdict));
         effects.extend(actions.report.map(|report| Effect::Report(Box::new(report))));
-        effects.extend(actions.check_paths.then_some(Effect::CheckPaths));
+        if actions.check_paths {
+            effects.push(Effect::CheckPaths);
+        }
         if seen.members.len() == 1 {
             self.progress.set_current_at(self.now);
         }
         if actions.probe {
             self.probe();
         }
-        if let Some(batch) = actions.sync.then(|| self.wal_writes.sync_hard_state()).flatten() {
+        if actions.sync
+            && let Some(batch) = self.wal_writes.sync_hard_state()
+        {
             self.time_sync(batch.ack);
             effects.push(Effect::Append(batch));
         }
@@ -169,12 +180,12 @@ impl Replicator {
     }
 
     pub(super) fn time_sync(&mut self, ack: LogAck) {
-        self.health.timed_sync.get_or_insert((ack, self.now));
+        self.health.timed_sync.get_or_insert(TimedSync { ack, since: self.now });
     }
 
     pub(super) fn note_synced(&mut self, ack: LogAck) {
-        if let Some((_, since)) = self.health.timed_sync.take_if(|(timed, _)| *timed <= ack) {
-            let took = self.now.saturating_sub(since);
+        if let Some(timed) = self.health.timed_sync.take_if(|timed| timed.ack <= ack) {
+            let took = self.now.saturating_sub(timed.since);
             self.with_fitness(|fitness| fitness.synced(took));
         }
     }
@@ -212,7 +223,8 @@ impl Replicator {
         effects.push(Effect::Transfer(transfer));
         self.node.transfer_leader(transfer.target.0);
         if transfer.is_forced {
-            // This only starts an election, which the target wins like any other or not at all.
+            // Raft sends this message only once the target has caught up, which a forced target cannot. Sending it now
+            // is safe: it only starts an election, which the target wins like any other or not at all.
             effects.send(Message {
                 r#type: Some(MessageType::MsgTimeoutNow as i32),
                 from: Some(self.member.0),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::pb::raftpb::{self, Message};
+use api::pb::raftpb;
 use api::{MemberId, RaftIndex, Term};
 use raft::{RawNode, Role};
 use world::recovery::{RecoveryPath, mark};
@@ -13,9 +13,11 @@ use super::backlog::Backlog;
 use super::departure::Departure;
 use super::early_commit::EarlyCommit;
 use super::election::Elections;
-use super::entries;
+use super::entries::{self, Position};
 use super::health::Health;
+use super::proposals::Deferred;
 use super::reads::Reads;
+use super::ready::ApplyingBatch;
 use super::retention::Retention;
 use super::retry::Attempts;
 use super::start::{Intervals, check, initial_storage};
@@ -46,10 +48,9 @@ pub struct Replicator {
     pub(super) health: Health,
     pub(super) write_budget: u64,
     pub(super) now: Duration,
-    /// For each batch at the applier: its last index, and the responses that Raft expects once it is applied.
-    pub(super) applying: VecDeque<(u64, Vec<Message>)>,
-    /// Proposals that no leader could accept yet, each with its arrival tick. They wait until the request timeout.
-    pub(super) deferred: VecDeque<(u64, Proposal)>,
+    pub(super) applying: VecDeque<ApplyingBatch>,
+    /// Proposals that no leader could accept yet. They wait until the request timeout.
+    pub(super) deferred: VecDeque<Deferred>,
     pub(super) leader: u64,
     pub(super) role: Role,
     /// While this member leads: the index of the first committed entry of its term. Until it has one, a leader does not
@@ -58,8 +59,8 @@ pub struct Replicator {
     /// While this is the only member: the last index that another member may have received.
     pub(super) alone_after: Option<u64>,
     pub(super) commit: u64,
-    /// The index and term of the last entry passed to the applier.
-    pub(super) last_dispatched: (u64, u64),
+    /// The last entry passed to the applier.
+    pub(super) last_dispatched: Position,
     pub(super) applied: u64,
     /// The index of the newest snapshot received from a leader.
     pub(super) received_snapshot_index: u64,
@@ -101,21 +102,7 @@ impl Replicator {
         };
         let storage = initial_storage(&start, hard_state)?;
         let removed_at_startup = entries::removed(&start.entries, hard_state.commit());
-        let config = raft::Config {
-            election_ticks: u64::from(start.election_ticks),
-            heartbeat_ticks: 1,
-            async_storage_writes: true,
-            applied: snapshot_index.0,
-            max_size_per_msg: MAX_MESSAGE_BYTES,
-            max_committed_size_per_ready: MAX_APPLYING_BYTES,
-            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
-            max_inflight_bytes: MAX_INFLIGHT_BYTES,
-            check_quorum: true,
-            pre_vote: start.pre_vote,
-            logger: start.logger,
-            seed: start.seed,
-            ..raft::Config::new(start.member.0)
-        };
+        let config = raft_config(&start);
         let node = RawNode::new(config, storage).map_err(|error| StartError::Raft(error.to_string()))?;
         progress.set_term(Term(hard_state.term.unwrap_or(0)));
         progress.set_committed(RaftIndex(hard_state.commit.unwrap_or(0)));
@@ -143,7 +130,10 @@ impl Replicator {
             first_commit_in_term: None,
             alone_after: None,
             commit: hard_state.commit.unwrap_or(0),
-            last_dispatched: (snapshot_index.0, snapshot_term.0),
+            last_dispatched: Position {
+                term: snapshot_term.0,
+                index: snapshot_index.0,
+            },
             applied: snapshot_index.0,
             received_snapshot_index: snapshot_index.0,
             leaving: false,
@@ -233,7 +223,8 @@ impl Replicator {
         let is_wal_stalled = waited >= self.intervals.election + self.intervals.election / 2;
         self.tick_fitness(effects);
         if self.role == Role::Leader && self.removed && self.has_accepting_leader() {
-            // It would only keep the others from electing a new leader.
+            // This leader has applied its own removal. It serves no client, but its heartbeats would keep the others
+            // from electing a new leader.
             if let Some(target) = self.successor() {
                 mark(RecoveryPath::LeadershipGivenAway);
                 self.node.transfer_leader(target.0);
@@ -285,7 +276,7 @@ impl Replicator {
 
     /// Rejects all queued proposals and reads, so that their clients retry on another member.
     pub(super) fn reject_waiting(&mut self, effects: &mut Effects) {
-        let deferred: Vec<Proposal> = self.deferred.drain(..).map(|(_, proposal)| proposal).collect();
+        let deferred: Vec<Proposal> = self.deferred.drain(..).map(|deferred| deferred.proposal).collect();
         self.refuse(&deferred, Refusal::Stopped, effects);
         while let Some(write) = self.queue.pop() {
             self.refuse_one(write.id(), Refusal::Stopped, effects);
@@ -300,6 +291,25 @@ impl Replicator {
         self.leaving = true;
         effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.reject_waiting(effects);
+    }
+}
+
+fn raft_config(start: &Start) -> raft::Config {
+    let (snapshot_index, _) = start.snapshot;
+    raft::Config {
+        election_ticks: u64::from(start.election_ticks),
+        heartbeat_ticks: 1,
+        async_storage_writes: true,
+        applied: snapshot_index.0,
+        max_size_per_msg: MAX_MESSAGE_BYTES,
+        max_committed_size_per_ready: MAX_APPLYING_BYTES,
+        max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+        max_inflight_bytes: MAX_INFLIGHT_BYTES,
+        check_quorum: true,
+        pre_vote: start.pre_vote,
+        logger: start.logger.clone(),
+        seed: start.seed,
+        ..raft::Config::new(start.member.0)
     }
 }
 

@@ -9,6 +9,12 @@ use super::entries::{entry_kind, entry_of, proposal_of};
 use super::{Effect, Effects, EntryKind, Proposal, ProposalId, Refusal, Replicator};
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_UNAPPLIED_URGENT};
 
+/// A proposal that waits for a leader to accept it.
+pub(super) struct Deferred {
+    arrival_tick: u64,
+    pub proposal: Proposal,
+}
+
 impl Replicator {
     pub(super) fn propose(&mut self, proposals: Vec<Proposal>, effects: &mut Effects) {
         let is_overloaded = self.unapplied() > MAX_UNAPPLIED_URGENT
@@ -43,7 +49,9 @@ impl Replicator {
         } else if can_propose {
             self.append_or_forward(proposals, effects);
         } else {
-            self.deferred.extend(proposals.into_iter().map(|proposal| (self.ticks, proposal)));
+            let arrival_tick = self.ticks;
+            self.deferred
+                .extend(proposals.into_iter().map(|proposal| Deferred { arrival_tick, proposal }));
         }
     }
 
@@ -79,7 +87,7 @@ impl Replicator {
     pub(super) fn cancel(&mut self, id: ProposalId) {
         self.queue.cancel(id);
         self.attempts.forget(id);
-        if let Some(at) = self.deferred.iter().position(|(_, proposal)| proposal.id == id) {
+        if let Some(at) = self.deferred.iter().position(|deferred| deferred.proposal.id == id) {
             self.deferred.remove(at);
             self.backlog.window.release(id);
         }
@@ -87,15 +95,18 @@ impl Replicator {
 
     /// Defers proposals that no leader has appended, as far as the limits allow.
     pub(super) fn defer(&mut self, entries: &[raftpb::Entry]) {
-        let deferred_bytes: u64 = self.deferred.iter().map(|(_, proposal)| proposal.data.len() as u64).sum();
+        let deferred_bytes: u64 = self.deferred.iter().map(|deferred| deferred.proposal.data.len() as u64).sum();
         let room = if deferred_bytes < self.write_budget / 2 {
             (MAX_UNAPPLIED_URGENT as usize).saturating_sub(self.deferred.len())
         } else {
             0
         };
-        let proposals = entries
-            .iter()
-            .filter_map(|entry| Some((self.ticks, proposal_of(entry, entry_kind(entry)?))));
+        let proposals = entries.iter().filter_map(|entry| {
+            Some(Deferred {
+                arrival_tick: self.ticks,
+                proposal: proposal_of(entry, entry_kind(entry)?),
+            })
+        });
         self.deferred.extend(proposals.take(room));
         // The excess is dropped. Its clients time out at the member that forwarded it, and retry.
         let lost = entries.len().saturating_sub(room) as u64;
@@ -103,9 +114,9 @@ impl Replicator {
     }
 
     pub(super) fn propose_deferred(&mut self, effects: &mut Effects) {
-        let kinds = self.deferred.iter().map(|(_, proposal)| proposal.kind);
+        let kinds = self.deferred.iter().map(|deferred| deferred.proposal.kind);
         if self.can_propose(kinds) {
-            let deferred = self.deferred.drain(..).map(|(_, proposal)| proposal).collect();
+            let deferred = self.deferred.drain(..).map(|deferred| deferred.proposal).collect();
             self.append_or_forward(deferred, effects);
         }
     }
@@ -113,9 +124,9 @@ impl Replicator {
     /// Rejects deferred proposals after the request timeout. A client that has timed out must not see its request take
     /// effect under a much later leader.
     pub(super) fn expire_deferred(&mut self, effects: &mut Effects) {
-        let is_expired = |(since, _): &(u64, Proposal)| self.ticks - since > self.intervals.request;
-        let expired = self.deferred.iter().take_while(|proposal| is_expired(proposal)).count();
-        let expired: Vec<Proposal> = self.deferred.drain(..expired).map(|(_, proposal)| proposal).collect();
+        let is_expired = |deferred: &Deferred| self.ticks - deferred.arrival_tick > self.intervals.request;
+        let expired = self.deferred.iter().take_while(|deferred| is_expired(deferred)).count();
+        let expired: Vec<Proposal> = self.deferred.drain(..expired).map(|deferred| deferred.proposal).collect();
         self.refuse(&expired, Refusal::LeaderChanged, effects);
     }
 
@@ -144,7 +155,8 @@ impl Replicator {
             let rest = proposals.split_off(count);
             let entries = proposals.iter().map(entry_of).collect();
             if fence.is_some_and(|term| !self.leads(term)) {
-                // Raft would forward it without the term.
+                // A follower's fence travels as the message's term. Raft forwards proposals without a term, so this
+                // member builds the message itself.
                 effects.send(Message {
                     r#type: Some(MessageType::MsgProp as i32),
                     from: Some(self.member.0),

@@ -14,7 +14,8 @@ impl Replicator {
         }
     }
 
-    /// A later leader needs the vote of this one or of the witness, so none exists yet if the witness accepts the response.
+    /// A follower, the witness, has forwarded a request. If it forms a quorum with this leader, a later leader needs
+    /// the vote of one of the two. The witness accepts the response only in this term, so no heartbeats are needed.
     pub(super) fn confirm_with(&mut self, context: ReadContext, witness: Witness, effects: &mut Effects) {
         if self.is_current_leader() && self.leads(witness.term.0) && self.node.is_quorum_with(witness.member.0) {
             effects.read_at(RaftIndex(self.applied), vec![context]);
@@ -40,15 +41,16 @@ impl Replicator {
             self.reads.cover(self.early.announced());
             self.node.read_index(context);
         } else if !self.elections.is_campaigning() {
-            // There is only one timer, and the election has priority.
+            // The driver has one timer. During an election, setting it for reads would replace the next campaign's.
             effects.extend(self.reads.take_wake_delay(self.now).map(Effect::WakeAfter));
         }
     }
 
     pub(super) fn release_reads(&mut self, effects: &mut Effects) {
-        // A follower may learn of an index before it learns that it is committed.
-        let (index, term) = self.last_dispatched;
-        for (index, contexts) in self.reads.take_ready(index, term) {
+        // A follower may get a read index before it learns that this index is committed. So the reads wait until the
+        // applier has been given that entry.
+        let dispatched = self.last_dispatched;
+        for (index, contexts) in self.reads.take_ready(dispatched.index, dispatched.term) {
             effects.read_at(RaftIndex(index), contexts);
         }
     }

@@ -128,10 +128,9 @@ impl Reads {
 
     /// Makes the newest request's reads wait at least for this index.
     pub fn cover(&mut self, announced: u64) {
-        self.in_flight
-            .back_mut()
-            .into_iter()
-            .for_each(|request| request.announced = announced);
+        if let Some(request) = self.in_flight.back_mut() {
+            request.announced = announced;
+        }
     }
 
     pub fn is_in_flight(&self, context: &[u8]) -> bool {

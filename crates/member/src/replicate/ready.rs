@@ -7,8 +7,15 @@ use api::pb::raftpb::{self, ConfChangeType, Message, MessageType};
 use api::{MemberId, RaftIndex, Term};
 use raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Ready, Role};
 
-use super::entries::{committed, entry_kind};
+use super::entries::{Position, committed, entry_kind};
 use super::{Effect, Effects, LogAck, Replicator};
+
+/// A batch of entries at the applier.
+pub(super) struct ApplyingBatch {
+    last_index: u64,
+    /// Raft expects these once the batch is applied.
+    responses: Vec<Message>,
+}
 
 impl Replicator {
     /// Processes Raft's `Ready`s until none is left, then publishes the new state.
@@ -135,8 +142,11 @@ impl Replicator {
         let durable = self.wal_writes.synced(ack);
         if let Some(snapshot) = durable.snapshot {
             let metadata = snapshot.metadata.as_ref();
-            self.last_dispatched = metadata.map_or((0, 0), |m| (m.index.unwrap_or(0), m.term.unwrap_or(0)));
-            self.applied = self.last_dispatched.0;
+            self.last_dispatched = Position {
+                term: metadata.map_or(0, |m| m.term()),
+                index: metadata.map_or(0, |m| m.index()),
+            };
+            self.applied = self.last_dispatched.index;
             self.progress.set_snapshot_index(self.applied);
             self.progress.note_snapshot_recorded(self.applied);
             effects.push(Effect::InstallSnapshot(snapshot));
@@ -170,11 +180,18 @@ impl Replicator {
             entries.push(committed(entry, kind));
         }
         let Some(last) = entries.last() else { return };
-        let (index, term) = (last.index, last.term);
+        let index = last.index;
+        let term = last.term;
         let own = entries.iter().find(|entry| entry.term.0 == self.term()).map(|entry| entry.index.0);
         self.commit = self.commit.max(index.0);
-        self.last_dispatched = (index.0, term.0);
-        self.applying.push_back((index.0, request.responses));
+        self.last_dispatched = Position {
+            term: term.0,
+            index: index.0,
+        };
+        self.applying.push_back(ApplyingBatch {
+            last_index: index.0,
+            responses: request.responses,
+        });
         effects.push(Effect::Apply(entries));
         if self.role == Role::Leader && self.first_commit_in_term.is_none() && own.is_some() {
             self.first_commit_in_term = own;
@@ -208,8 +225,8 @@ impl Replicator {
             }
         }
         self.applied = self.applied.max(index.0);
-        while let Some((_, responses)) = self.applying.pop_front_if(|(last, _)| *last <= index.0) {
-            for response in responses {
+        while let Some(batch) = self.applying.pop_front_if(|batch| batch.last_index <= index.0) {
+            for response in batch.responses {
                 let _ = self.node.step(response);
             }
         }
@@ -233,12 +250,14 @@ impl Replicator {
         self.progress.set_committed(RaftIndex(self.commit));
         self.progress.set_queued_write_bytes(self.queue.bytes());
         self.progress.set_write_window_bytes(self.backlog.window.size());
-        // Before the leader, so that no thread sees neither.
+        // When the leader is lost, callers wait for its successor only if a failover is in progress. So this is
+        // published first, or another thread could see no leader and no failover.
         self.progress.set_failing_over(self.is_failing_over());
         // A removed member reports no leader, even if it still leads.
         self.progress.set_leader(if self.removed { 0 } else { self.leader });
         // Another member may apply an entry first, and acknowledge it: a learner that applies its promotion, or a
-        // voter that is being removed.
+        // voter that is being removed. So reads skip the read index only if this is the only member, and it has applied
+        // every entry that another one may have received.
         let last_shared = || self.alone_after.unwrap_or_else(|| self.node.last_index());
         self.alone_after = self.node.is_only_member().then(last_shared);
         let is_current = [self.first_commit_in_term, self.alone_after]

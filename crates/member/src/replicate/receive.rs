@@ -47,28 +47,7 @@ impl Replicator {
             self.early.note(&message);
         }
         match kind {
-            Some(MessageType::MsgProp) => {
-                if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
-                    // The entry would be committed, and then crash every member.
-                    return self.bad_message(from, UNKNOWN_ENTRY, effects);
-                }
-                if message.term() != 0 {
-                    if !self.leads(message.term()) {
-                        // Fenced: its origin retries it in a later term.
-                        return;
-                    }
-                } else if !self.has_accepting_leader()
-                    || self.would_drop_conf_change(message.entries.iter().filter_map(entry_kind))
-                {
-                    // Raft would drop them without notifying the member that forwarded them.
-                    return self.defer(&message.entries);
-                }
-                let proposed = message.entries.len();
-                self.queue_forwarded(&mut message, effects);
-                if proposed > 0 && message.entries.is_empty() {
-                    return;
-                }
-            }
+            Some(MessageType::MsgProp) => return self.receive_proposal(message, effects),
             Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap)
                 if self.follows_another(&message) =>
             {
@@ -104,6 +83,36 @@ impl Replicator {
         }
     }
 
+    /// Handles the proposals that a peer has forwarded.
+    fn receive_proposal(&mut self, mut message: Message, effects: &mut Effects) {
+        let from = message.from();
+        if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
+            // The entry would be committed, and then crash every member.
+            return self.bad_message(from, UNKNOWN_ENTRY, effects);
+        }
+        if message.term() != 0 {
+            if !self.leads(message.term()) {
+                // The proposal is fenced with a term that this member does not lead. Its origin retries it in a later
+                // term, so appending or forwarding it could apply the write twice.
+                return;
+            }
+        } else if !self.has_accepting_leader()
+            || self.would_drop_conf_change(message.entries.iter().filter_map(entry_kind))
+        {
+            // No leader can accept the entries now. Raft would drop them without notifying the member that forwarded
+            // them, so they wait here.
+            return self.defer(&message.entries);
+        }
+        let proposed = message.entries.len();
+        self.queue_forwarded(&mut message, effects);
+        if proposed > 0 && message.entries.is_empty() {
+            return;
+        }
+        if let Err(error) = self.node.step(message) {
+            self.handle_step_error(from, error, effects);
+        }
+    }
+
     /// Whether an append carries only a commit index, and follows entries from the same leader. Its response would
     /// repeat the previous one. If that was lost, the leader sends another append after its next heartbeat, with
     /// entries or with an unchanged commit index, and that one gets a response.
@@ -114,7 +123,8 @@ impl Replicator {
     /// Whether this member knows another leader of the term that the sender claims to lead.
     fn follows_another(&self, message: &Message) -> bool {
         let status = self.node.basic_status();
-        let (term, leader) = (status.hard_state.term(), status.soft_state.lead);
+        let term = status.hard_state.term();
+        let leader = status.soft_state.lead;
         message.term.unwrap_or(0) == term && leader != 0 && message.from != Some(leader)
     }
 

@@ -54,7 +54,9 @@ impl Attempts {
         if fence.is_none() {
             self.forget(id);
         }
-        self.writes.get_mut(&id).map(|write| write.fence = fence).is_some()
+        let Some(write) = self.writes.get_mut(&id) else { return false };
+        write.fence = fence;
+        true
     }
 
     /// A fenced entry never left this member. Returns false if its write was retried or abandoned meanwhile.
@@ -93,7 +95,8 @@ impl Attempts {
 impl Replicator {
     /// Turns an admitted write into a proposal, and remembers it if its client waits at this member.
     pub(super) fn track(&mut self, write: Submission) -> Proposal {
-        let (origin, deadline) = (write.origin, write.deadline);
+        let origin = write.origin;
+        let deadline = write.deadline;
         let is_local = matches!(write.content, Content::Request(..) | Content::Retry(_));
         let proposal = write.into_proposal();
         if self.fast_failover && is_local {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use api::LeaseId;
-use api::pb::raftpb::{ConfChangeType, MessageType};
+use api::pb::raftpb::{ConfChangeType, Message, MessageType};
 
 use super::*;
 use crate::limits::MAX_UNAPPLIED_URGENT;

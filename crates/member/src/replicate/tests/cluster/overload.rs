@@ -44,7 +44,7 @@ impl TestCluster {
 
     fn resume_apply(&mut self, at: usize) {
         self.not_applying[at] = false;
-        self.step(at, Input::Applied(RaftIndex(self.members[at].last_dispatched.0), Vec::new()));
+        self.step(at, Input::Applied(RaftIndex(self.members[at].last_dispatched.index), Vec::new()));
     }
 }
 
