@@ -28,6 +28,13 @@ impl OpenError {
     }
 }
 
+/// A new member's IDs, and the members of the cluster that it bootstraps or joins.
+struct InitialMembership {
+    own: MemberId,
+    cluster: ClusterId,
+    members: Vec<Member>,
+}
+
 /// Creates a new member's empty WAL, and returns the members that it must contact before its Raft log names any.
 ///
 /// [`finish`] adds the first entries of a new cluster, also after a power loss between the two calls. A joining
@@ -47,7 +54,7 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> R
             ),
         );
     }
-    let (own, cluster, members) = if joins(config) { join(config)? } else { new_cluster(config)? };
+    let InitialMembership { own, cluster, members } = if joins(config) { join(config)? } else { new_cluster(config)? };
     // An operator may have emptied only `snap` and the WAL. The old files' quarantine is not the new member's.
     let files = config.repair_files(disk);
     if exists(disk, &files.quarantine_path())? {
@@ -64,7 +71,8 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> R
     Ok(members)
 }
 
-/// Deployers often restart a replaced member with its original flags, which say that the cluster is new.
+/// Deployers often restart a replaced member with its original flags, which say that the cluster is new. So a member
+/// also joins if the running cluster awaits one at its peer URLs.
 fn joins(config: &Config) -> bool {
     config.join_existing || config.existing.as_ref().is_some_and(|existing| existing.awaits(&config.peer_urls))
 }
@@ -100,7 +108,7 @@ fn holds_data(disk: &DynDisk, dir: &Path) -> Result<bool, OpenError> {
 }
 
 /// This member's ID, the cluster ID and the initial members of a new cluster.
-fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
+fn new_cluster(config: &Config) -> Result<InitialMembership, OpenError> {
     let running = config.existing.as_ref();
     let formation = running.and_then(|it| formation_of(config, it.cluster_id, it.members.iter().map(Member::id)));
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
@@ -110,18 +118,26 @@ fn new_cluster(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), Op
         check_still_member(existing, own, cluster_id(&members))?;
         check_not_restored(existing, cluster_id(&members))?;
     }
-    Ok((own, cluster_id(&members), members))
+    Ok(InitialMembership {
+        own,
+        cluster: cluster_id(&members),
+        members,
+    })
 }
 
 /// This member's ID, the cluster ID and the members of the running cluster that it joins.
-fn join(config: &Config) -> Result<(MemberId, ClusterId, Vec<Member>), OpenError> {
+fn join(config: &Config) -> Result<InitialMembership, OpenError> {
     let Some(existing) = &config.existing else {
         return refuse(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
         );
     };
     let own = find_local_member(config, existing)?;
-    Ok((own.id(), existing.cluster_id, existing.members.clone()))
+    Ok(InitialMembership {
+        own: own.id(),
+        cluster: existing.cluster_id,
+        members: existing.members.clone(),
+    })
 }
 
 /// The IDs that the flags give this member and its cluster, if that is new.
@@ -179,7 +195,8 @@ pub(super) fn finish(
     }
     let formation = formation_of(config, cluster, std::iter::once(member));
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
-    // It joined with the cluster's original flags, and stopped before it received an entry.
+    // A member that joined with the cluster's original flags, and stopped before it received an entry, also has an
+    // empty WAL. Its ID is no initial member's, and the leader will send it the first entries.
     let may_have_joined = config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();
     if may_have_joined && members.iter().all(|initial| initial.id() != member) {
         return Ok(());
@@ -198,7 +215,7 @@ pub(super) fn finish(
         .map(|(member, index)| conf_entry(&MemberChange::Add(member), index, 1))
         .collect();
     if !entries.starts_with(&log.entries) {
-        // The flags have changed since. A leader will complete the Raft log.
+        // An interrupted startup wrote some entries, and the flags have changed since. A leader will send the rest.
         return Ok(());
     }
     let hard_state = raftpb::HardState {

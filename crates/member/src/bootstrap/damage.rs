@@ -10,7 +10,8 @@ use crate::cluster::LoadError;
 use crate::repair::{Evidence, Quarantine};
 use crate::replicate::StartError;
 
-/// It covers both layouts, because a damaged directory cannot be trusted to tell whether there are other members.
+/// A damaged directory cannot be trusted to tell whether there are other members. So this advice covers both a cluster
+/// and a single member.
 pub(super) const NEXT_STEP: &str = "while the other members have a quorum, move this member's data aside and \
     replace it (etcdctl member replace); restoring it alone would make it diverge. If it is the only member, or the \
     quorum is lost for good, stop all members, then run etcdutl recover, or restore all of them from one snapshot or \
@@ -19,7 +20,11 @@ pub(super) const NEXT_STEP: &str = "while the other members have a quorum, move 
 impl OpenError {
     /// The next step, if the error shows damaged data. The texts of `Refused` and `Lost` include their own.
     pub fn advice(&self) -> Option<&'static str> {
-        self.evidence().filter(|_| !matches!(self, OpenError::Lost(..))).map(|_| NEXT_STEP)
+        if self.evidence().is_some() && !matches!(self, OpenError::Lost(..)) {
+            Some(NEXT_STEP)
+        } else {
+            None
+        }
     }
 
     /// The damage that the error shows, if any.

@@ -57,11 +57,8 @@ pub(super) fn open(
     file.options.settled = is_settled;
     // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
     file.options.reads_keys = !config.force_new_cluster;
-    if let Some(checksums) = file
-        .options
-        .checksums
-        .as_mut()
-        .filter(|_| is_quarantined || config.force_new_cluster)
+    if (is_quarantined || config.force_new_cluster)
+        && let Some(checksums) = &mut file.options.checksums
     {
         checksums.outlines_from = u64::MAX;
     }
@@ -77,7 +74,7 @@ pub(super) fn open(
     // The clean-stop record does not cover a received database.
     file.options.settled = false;
     let received = file.received(snapshot_index);
-    let mut opened = match held {
+    let opened = match held {
         Some(opened) => opened,
         // Fail without creating an empty database, so that the directory stays unchanged.
         None if snapshot_index > 0 && !exists(disk, &received)? => {
@@ -91,43 +88,58 @@ pub(super) fn open(
             open_file(&file)?
         }
     };
-    if opened.0.consistent_index().0 < snapshot_index {
-        let held = opened.0.consistent_index().0;
-        if !exists(disk, &received)? {
-            return lost(
-                Evidence::Database,
-                format!(
-                    "{} ends at raft index {held}, {}",
-                    path.display(),
-                    missing_for_snapshot(&path, &received, snapshot_index)
-                ),
-            );
-        }
-        drop(opened);
-        let disk_error = |error| OpenError::Disk {
-            path: received.clone(),
-            error,
-        };
-        mark(RecoveryPath::SwapFinished);
-        file.take_received(snapshot_index).map_err(disk_error)?;
-        notes.push(Note::DatabaseSwapped { index: snapshot_index });
-        opened = open_file(&file)?;
-        let held = opened.0.consistent_index().0;
-        if held < snapshot_index {
-            return lost(
-                Evidence::Database,
-                format!(
-                    "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
-                 {snapshot_index}. Next step: {NEXT_STEP}",
-                    path.display()
-                ),
-            );
-        }
-    }
-    let (backend, committer) = opened;
+    let OpenFile { backend, committer } = finish_install(disk, &file, opened, snapshot_index, notes)?;
     let mut database = Database::of(backend, committer, &path)?;
     database.init_auth_revision()?;
     Ok((database, found))
+}
+
+/// A member can crash after its WAL has recorded a leader's snapshot, but before the received database has replaced its
+/// own. `opened` then ends before `snapshot_index`, and this completes the swap. Returns the database to use.
+fn finish_install(
+    disk: &DynDisk,
+    file: &DatabaseFile,
+    opened: OpenFile,
+    snapshot_index: u64,
+    notes: &mut Vec<Note>,
+) -> Result<OpenFile, OpenError> {
+    let held = opened.backend.consistent_index().0;
+    if held >= snapshot_index {
+        return Ok(opened);
+    }
+    let path = file.path();
+    let received = file.received(snapshot_index);
+    if !exists(disk, &received)? {
+        return lost(
+            Evidence::Database,
+            format!(
+                "{} ends at raft index {held}, {}",
+                path.display(),
+                missing_for_snapshot(&path, &received, snapshot_index)
+            ),
+        );
+    }
+    drop(opened);
+    let disk_error = |error| OpenError::Disk {
+        path: received.clone(),
+        error,
+    };
+    mark(RecoveryPath::SwapFinished);
+    file.take_received(snapshot_index).map_err(disk_error)?;
+    notes.push(Note::DatabaseSwapped { index: snapshot_index });
+    let opened = open_file(file)?;
+    let held = opened.backend.consistent_index().0;
+    if held < snapshot_index {
+        return lost(
+            Evidence::Database,
+            format!(
+                "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
+                 {snapshot_index}. Next step: {NEXT_STEP}",
+                path.display()
+            ),
+        );
+    }
+    Ok(opened)
 }
 
 fn missing_for_snapshot(db: &Path, received: &Path, index: u64) -> String {
@@ -185,9 +197,15 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     }
 }
 
-fn open_file(file: &DatabaseFile) -> Result<(Backend, Committer), OpenError> {
+/// An open database whose contents are not loaded yet.
+struct OpenFile {
+    backend: Backend,
+    committer: Committer,
+}
+
+fn open_file(file: &DatabaseFile) -> Result<OpenFile, OpenError> {
     match file.open() {
-        Ok(opened) => Ok(opened),
+        Ok((backend, committer)) => Ok(OpenFile { backend, committer }),
         Err(error) if error.is_locked() => Err(OpenError::DatabaseLocked(file.path())),
         Err(error) => Err(error.into()),
     }

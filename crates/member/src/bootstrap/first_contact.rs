@@ -75,7 +75,7 @@ impl Unconfirmed {
 pub struct FirstContact {
     local: MemberId,
     cluster: ClusterId,
-    /// With fewer peers, this member is in no quorum anyway.
+    /// How many peers must confirm: enough to form a quorum with this member. With fewer, it is in none anyway.
     needed: usize,
     confirmed: BTreeSet<MemberId>,
 }
@@ -100,8 +100,9 @@ impl FirstContact {
             check_still_member(reported, self.local, self.cluster)?;
             check_not_restored(reported, self.cluster)?;
             // A peer that does not list this member has applied too little to know.
-            self.confirmed
-                .extend(reported.members.iter().any(|member| member.id() == self.local).then_some(peer));
+            if reported.members.iter().any(|member| member.id() == self.local) {
+                self.confirmed.insert(peer);
+            }
         }
         Ok(())
     }

@@ -26,7 +26,8 @@ pub(super) fn new_cluster(
     config: &Config,
     log: &mut Opened,
     database: &Database,
-    (cluster, member): (ClusterId, MemberId),
+    cluster: ClusterId,
+    member: MemberId,
     notes: &mut Vec<Note>,
 ) -> Result<(), OpenError> {
     let applied = database.backend.consistent_index().0;

@@ -36,9 +36,12 @@ impl fmt::Display for ExistingCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{ClusterID:{} Members:[", self.cluster_id)?;
         for (i, member) in self.members.iter().enumerate() {
-            let (space, id) = (if i > 0 { " " } else { "" }, member.id());
-            let (peer_urls, client_urls) = (member.peer_urls.join(" "), member.client_urls.join(" "));
-            let (learner, name) = (member.is_learner, &member.name);
+            let space = if i > 0 { " " } else { "" };
+            let id = member.id();
+            let peer_urls = member.peer_urls.join(" ");
+            let client_urls = member.client_urls.join(" ");
+            let learner = member.is_learner;
+            let name = &member.name;
             write!(
                 f,
                 "{space}&{{ID:{id} RaftAttributes:{{PeerURLs:[{peer_urls}] IsLearner:{learner}}} \
@@ -210,7 +213,8 @@ fn difference(a: &[String], b: &[String]) -> Option<String> {
         urls.sort();
         urls
     };
-    let (a, b) = (sorted(a), sorted(b));
+    let a = sorted(a);
+    let b = sorted(b);
     if a.len() != b.len() {
         let list = |urls: &[String]| urls.iter().map(|url| format!("{url:?}")).collect::<Vec<_>>().join(" ");
         return Some(format!("len([{}]) != len([{}])", list(&a), list(&b)));

@@ -40,7 +40,7 @@ use crate::handles::Handles;
 use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
 use crate::quota::Quota;
-use crate::repair::Evidence;
+use crate::repair::{Evidence, Quarantine};
 use crate::replicate::Start;
 use crate::stats::Progress;
 use database::Database;
@@ -111,7 +111,8 @@ impl Handles {
 impl Opened {
     /// Whether the Raft log begins at the snapshot that a restore wrote. Any other is taken after an election.
     pub fn is_restored(&self) -> bool {
-        self.start.snapshot.1 == restore::FIRST_TERM
+        let (_, term) = self.start.snapshot;
+        term == restore::FIRST_TERM
     }
 }
 
@@ -247,27 +248,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     prepare_dirs(disk, config, &mut notes)?;
     let quarantine = damage::check_wal_is_trusted(disk, config)?;
     let had_wal = wal::exists(disk, &config.wal_dir())?;
-    let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
-    let is_settled = had_wal && clean_stop.is_proven();
-    let preconditions = database::Preconditions {
-        had_wal,
-        is_settled,
-        is_quarantined: quarantine.is_some(),
-    };
-    let (mut database, scan) = database::open(disk, config, preconditions, &mut notes)?;
-    clean_stop.withdraw()?;
-    if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
-        // New checksums will include the damage, so this must be durable before they are.
-        quarantine.is_distrusted = true;
-        config
-            .repair_files(disk)
-            .record(&quarantine, Duration::from_millis(unix_ms))
-            .map_err(config.disk_error())?;
-    }
-    if is_settled {
-        mark(RecoveryPath::CleanStop);
-        notes.push(Note::CleanStop);
-    }
+    let (mut database, scan) = open_database(disk, config, had_wal, quarantine, unix_ms, &mut notes)?;
     let mut initial_peers = Vec::new();
     if !had_wal {
         sync_dirs(disk, config)?;
@@ -284,12 +265,13 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
     replay::check_complete(config, &log, &snapshot, &database)?;
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
-        // It has joined, or has followed a leader, perhaps under etcd.
+        // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
+        // first-contact check is only for an initial member that has done neither.
         Unconfirmed::new(disk, config).remove().map_err(config.disk_error())?;
     }
     v2::reconcile(disk, config, &log.entries, &snapshot, &mut database, &mut notes)?;
     if config.force_new_cluster && had_wal {
-        force::new_cluster(config, &mut log, &database, (cluster_id, member_id), &mut notes)?;
+        force::new_cluster(config, &mut log, &database, cluster_id, member_id, &mut notes)?;
     }
     let members_at_commit = replay::check(config, &log, &database, member_id)?.members.len();
     let ids = Arc::new(RequestIds::new(member_id, unix_ms));
@@ -323,6 +305,40 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     assemble(config, now, database, log.wal, recovered, ids, notes)
 }
 
+/// Opens the database and reads the WAL. Then withdraws the clean-stop record, and updates the recorded quarantine.
+fn open_database(
+    disk: &DynDisk,
+    config: &Config,
+    had_wal: bool,
+    quarantine: Option<Quarantine>,
+    unix_ms: u64,
+    notes: &mut Vec<Note>,
+) -> Result<(Database, wal_scan::WalScan), OpenError> {
+    let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
+    let is_settled = had_wal && clean_stop.is_proven();
+    let preconditions = database::Preconditions {
+        had_wal,
+        is_settled,
+        is_quarantined: quarantine.is_some(),
+    };
+    let (database, scan) = database::open(disk, config, preconditions, notes)?;
+    clean_stop.withdraw()?;
+    if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
+        // This member is quarantined and has lost its checksums. New ones are computed from the damaged file, so the
+        // damage would pass them. The distrust must therefore be durable before they are.
+        quarantine.is_distrusted = true;
+        config
+            .repair_files(disk)
+            .record(&quarantine, Duration::from_millis(unix_ms))
+            .map_err(config.disk_error())?;
+    }
+    if is_settled {
+        mark(RecoveryPath::CleanStop);
+        notes.push(Note::CleanStop);
+    }
+    Ok((database, scan))
+}
+
 /// The state that startup has recovered from the WAL and the database.
 struct Recovered {
     file: DatabaseFile,
@@ -344,11 +360,7 @@ fn assemble(
 ) -> Result<Opened, OpenError> {
     let cluster = recovered.cluster;
     let progress = Arc::new(Progress::default());
-    let lessor = Lessor::new(LessorConfig {
-        min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
-        checkpoints: config.lease_checkpoint,
-        revoke_retry: config.request_timeout(),
-    });
+    let lessor = Lessor::new(lessor_config(config));
     let mut leases = LeaseWriter::new(lessor.clone());
     let opened = database.open_store(config, &mut leases, &mut notes);
     database.check_readable(&recovered.file.disk, config)?;
@@ -380,13 +392,7 @@ fn assemble(
         retry: config.request_timeout(),
         started: now,
     });
-    let duties = DutiesConfig {
-        name: config.name.clone(),
-        client_urls: config.client_urls.clone(),
-        retry: config.request_timeout(),
-        election: config.election(),
-        started: now,
-    };
+    let duties = duties_config(config, now);
     Ok(Opened {
         auth: auth.clone(),
         member_id: cluster.local_id(),
@@ -409,6 +415,24 @@ fn assemble(
         unfinished_compaction,
         notes,
     })
+}
+
+fn lessor_config(config: &Config) -> LessorConfig {
+    LessorConfig {
+        min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
+        checkpoints: config.lease_checkpoint,
+        revoke_retry: config.request_timeout(),
+    }
+}
+
+fn duties_config(config: &Config, now: Duration) -> DutiesConfig {
+    DutiesConfig {
+        name: config.name.clone(),
+        client_urls: config.client_urls.clone(),
+        retry: config.request_timeout(),
+        election: config.election(),
+        started: now,
+    }
 }
 
 /// Whether this member has a WAL, and so has started before. If so, the `--initial-*` flags are ignored, and no running
@@ -441,7 +465,8 @@ pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
 
 fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
     let disk_error = |path: PathBuf| move |error| OpenError::Disk { path, error };
-    if let Some(proxy) = Some(config.data_dir.join("proxy")).filter(|path| disk.exists(path).unwrap_or(false))
+    let proxy = config.data_dir.join("proxy");
+    if disk.exists(&proxy).unwrap_or(false)
         && disk.exists(&config.member_dir()).map_err(disk_error(config.member_dir()))?
     {
         return refuse(format!(

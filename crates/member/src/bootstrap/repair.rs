@@ -57,10 +57,12 @@ pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
         .checksums
         .as_ref()
         .is_some_and(|it| disk.exists(&it.path).unwrap_or(true));
-    match has_checksums.then(verify) {
-        Some(Ok(Some(damage)) | Err(BackendError::Damaged(damage))) => return Some(damage),
-        Some(Err(error @ BackendError::MissingBucket(_))) => return Some(error.to_string()),
-        _ => {}
+    if has_checksums {
+        match verify() {
+            Ok(Some(damage)) | Err(BackendError::Damaged(damage)) => return Some(damage),
+            Err(error @ BackendError::MissingBucket(_)) => return Some(error.to_string()),
+            _ => {}
+        }
     }
     match config.repair_files(disk).quarantine() {
         Ok(recorded) => Some(format!("its member is quarantined: {}", recorded?.lasting()?.detail)),
@@ -145,8 +147,10 @@ pub(crate) fn install_verified(
     quarantine: &Quarantine,
     now: Duration,
 ) -> Result<(), OpenError> {
-    let (file, files) = (database::file(disk, config), config.repair_files(disk));
-    let (index, term) = (image.index().0, image.term().0);
+    let file = database::file(disk, config);
+    let files = config.repair_files(disk);
+    let index = image.index().0;
+    let term = image.term().0;
     let scan = WalScan::read(disk, config, false)?;
     let start = (scan.snapshot.index(), scan.snapshot.term());
     let mut log = scan.open(disk, config)?;
@@ -159,8 +163,8 @@ pub(crate) fn install_verified(
     let failed = config.disk_error();
     files.begin_repair(quarantine, now).map_err(failed)?;
     files.set_database_aside().map_err(failed)?;
-    // As in Raft: a WAL that has the image's last entry stays whole, because the later ones may be acknowledged. Any
-    // other holds no committed entry beyond the image.
+    // If the WAL has the image's last entry, this member may have acknowledged later ones, so the WAL stays as it is.
+    // Otherwise it holds no committed entry beyond the image, and continues from there, as after a Raft snapshot.
     if !is_in_wal {
         let is_later_term = term > log.hard_state.term();
         let hard_state = HardState {

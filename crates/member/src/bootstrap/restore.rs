@@ -80,7 +80,8 @@ impl RestoredCluster {
     /// # Errors
     /// A disk operation failed.
     pub fn rewrite_log(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
-        let (wal_dir, unfinished) = (config.wal_dir(), unfinished_log(&config.wal_dir()));
+        let wal_dir = config.wal_dir();
+        let unfinished = unfinished_log(&config.wal_dir());
         self.write_wal(disk, config, &unfinished, &self.disk_snapshot())?;
         let names = wal::segments(disk, &unfinished)?;
         let replace = || {

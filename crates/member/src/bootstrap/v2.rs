@@ -30,9 +30,8 @@ pub(super) fn reconcile(
     if database.state.storage_version.is_some_and(newer) {
         return Ok(());
     }
-    let (mut state, index) = match newest_membership(disk, config, snapshot, notes)? {
-        Some(found) => found,
-        None => return Ok(()),
+    let Some(V2Membership { mut state, index }) = newest_membership(disk, config, snapshot, notes)? else {
+        return Ok(());
     };
     let applied = database.backend.consistent_index().0;
     let applied_count = entries.partition_point(|entry| entry.index.unwrap_or(0) <= applied);
@@ -55,6 +54,13 @@ pub(super) fn reconcile(
     Ok(())
 }
 
+/// The v2 store's membership as of a Raft index.
+#[derive(Default)]
+struct V2Membership {
+    state: State,
+    index: u64,
+}
+
 /// The membership in the newest `.snap` file, and its index. If the WAL starts at index 0, that is the empty
 /// membership.
 fn newest_membership(
@@ -62,9 +68,9 @@ fn newest_membership(
     config: &Config,
     snapshot: &walpb::Snapshot,
     notes: &mut Vec<Note>,
-) -> Result<Option<(State, u64)>, OpenError> {
+) -> Result<Option<V2Membership>, OpenError> {
     if snapshot.index.unwrap_or(0) == 0 {
-        return Ok(Some((State::default(), 0)));
+        return Ok(Some(V2Membership::default()));
     }
     let valid = wal::valid_snapshots(disk, &config.wal_dir())?;
     let loaded = match snap::load_newest(disk, &config.snap_dir(), &valid) {
@@ -74,7 +80,9 @@ fn newest_membership(
     };
     let index = loaded.snapshot.metadata.as_ref().and_then(|metadata| metadata.index).unwrap_or(0);
     let json = loaded.snapshot.data.unwrap_or_default();
-    notes.extend(v2store::has_keys(&json).then(|| Note::V2Keys(loaded.path.clone())));
+    if v2store::has_keys(&json) {
+        notes.push(Note::V2Keys(loaded.path.clone()));
+    }
     let v2 =
         v2store::decode(&json).map_err(|error| OpenError::Refused(format!("{}: {error}", loaded.path.display())))?;
     let members = v2.members.into_iter().map(|member| (member.id, Member::from(member)));
@@ -83,7 +91,7 @@ fn newest_membership(
         removed: v2.removed.into_iter().collect(),
         ..State::default()
     };
-    Ok(Some((state, index)))
+    Ok(Some(V2Membership { state, index }))
 }
 
 fn check_equal(config: &Config, v2: &State, v3: &State) -> Result<(), OpenError> {
