@@ -4,7 +4,7 @@ use api::pb::quorate::Event;
 
 use super::connections::{Fault, Port, fault};
 use super::network::peer_fault;
-use super::{Findings, finding, urls_for_shell, warning};
+use super::{Explanation, Findings, finding, urls_for_shell, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::time;
 use crate::{Finding, Severity};
@@ -14,22 +14,23 @@ const FAILED_START_MS: u64 = 600_000;
 const EXIT_NOTICED_MS: u64 = 5000;
 
 /// What the connections to a member that does not respond show, and what to check.
-fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static str) {
+fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> Explanation {
     if member.is_waiting {
         let meaning = "Its process runs, but is starting, joining or repairing itself.";
-        return (meaning.to_owned(), "Read the finding member-waiting.");
+        return Explanation::new(meaning, "Read the finding member-waiting.");
     }
     let of_peers = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
     let own = fault(member.errors.iter().map(String::as_str));
     let is_specific = |fault: &&Fault| fault.has_response || fault.is_about_names();
     if let Some(fault) = of_peers.filter(is_specific) {
-        return (fault.meaning.to_owned(), fault.advice(Port::Peer));
+        return Explanation::new(fault.meaning, fault.advice(Port::Peer));
     }
-    // A process that exits during the examination also closes connections.
+    // A process that exits during the examination also closes connections, which looks like a TLS or proxy fault. So
+    // the doctor's own errors count only if nothing shows an exit.
     let has_exited =
         member.is_refused || of_peers.is_some_and(Fault::is_refusal) && member.accepts_connections.is_none();
-    if let Some(fault) = own.filter(is_specific).filter(|_| !has_exited) {
-        return (fault.meaning.to_owned(), fault.advice(Port::Client));
+    if !has_exited && let Some(fault) = own.filter(is_specific) {
+        return Explanation::new(fault.meaning, fault.advice(Port::Client));
     }
     let (meaning, check) = match member.accepts_connections {
         _ if has_exited => (
@@ -53,10 +54,11 @@ fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static s
             "Check its host, its address and the network.",
         ),
     };
-    (meaning.to_owned(), check)
+    Explanation::new(meaning, check)
 }
 
-/// A member in a crash loop is down most of the time.
+/// A member in a crash loop is down most of the time, so the doctor rarely finds it running. The other members record
+/// each lost connection to it, and those events show the loop.
 fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
     let losses = |other: &Member<'_>| {
         let is_loss = |it: &&Event| it.kind == "peer-lost" && it.detail == member.id && it.age_ms < FAILED_START_MS;
@@ -71,11 +73,13 @@ fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> 
 const STALLED: &str = "Check the process with `top`: its state, its share of the CPU, and swapping. Then read its log.";
 
 /// What to check, if the connections to a member that does not respond fail for a reason that is not its absence.
-pub(super) fn obstacle(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<(String, &'static str)> {
-    let fault = fault(cluster.responding().filter_map(|other| other.dial_error(member)));
-    fault
-        .filter(|it| it.has_response || it.is_about_names())
-        .map(|_| why_absent(cluster, member))
+pub(super) fn obstacle(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Explanation> {
+    let fault = fault(cluster.responding().filter_map(|other| other.dial_error(member)))?;
+    if fault.has_response || fault.is_about_names() {
+        Some(why_absent(cluster, member))
+    } else {
+        None
+    }
 }
 
 /// A sentence about one absent member, for a finding about the quorum.
@@ -84,7 +88,7 @@ pub(super) fn reason(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Strin
         State::Down | State::Unknown => failed_start(cluster, member).unwrap_or_else(|| {
             format!(
                 " {}{}",
-                why_absent(cluster, member).0,
+                why_absent(cluster, member).meaning,
                 repeated_exits(cluster, member).unwrap_or_default()
             )
         }),
@@ -98,8 +102,11 @@ pub(super) fn reason(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Strin
 pub(super) fn failed_start(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
     let events = cluster.responding().filter_map(Member::report).flat_map(|report| &report.events);
     let own = events.clone().filter_map(|event| {
-        let reason = event.detail.strip_prefix(&member.id)?.strip_prefix(' ');
-        Some((event.age_ms, reason?)).filter(|_| event.kind == "peer-failed")
+        if event.kind != "peer-failed" {
+            return None;
+        }
+        let reason = event.detail.strip_prefix(&member.id)?.strip_prefix(' ')?;
+        Some((event.age_ms, reason))
     });
     let (age_ms, reason) = own.min().filter(|(age_ms, ..)| *age_ms < FAILED_START_MS)?;
     // A link that came up or went down well after that shows a later run.
@@ -115,149 +122,160 @@ pub(super) fn failed_start(cluster: &Cluster<'_>, member: &Member<'_>) -> Option
 }
 
 pub(super) fn voters(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    absent(cluster, cluster.voters())
+    cluster.voters().filter_map(|member| absent(cluster, member)).collect()
 }
 
-/// The absence of a learner causes nothing.
+/// A learner is in no quorum, so its absence explains no other finding. This rule therefore runs later than [`voters`].
 pub(super) fn learners(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    absent(cluster, cluster.members.iter().filter(|member| member.is_learner))
+    let learners = cluster.members.iter().filter(|member| member.is_learner);
+    learners.filter_map(|member| absent(cluster, member)).collect()
 }
 
-fn absent<'c, 'e: 'c>(cluster: &Cluster<'e>, members: impl Iterator<Item = &'c Member<'e>>) -> Vec<Finding> {
-    let describe = |member: &Member<'_>| {
-        let id = &member.id;
-        let urls = member.info.map(|info| info.peer_urls.join(",")).unwrap_or_default();
-        let dialled = cluster
-            .responding()
-            .find_map(|other| Some(format!("from {}: {}", other.name, other.dial_error(member)?)));
-        let dials = cluster
-            .members
-            .iter()
-            .find_map(|other| Some(format!("to {}: {}", other.name, member.dial_error(other)?)));
-        let errors: Vec<String> = member.errors.iter().cloned().chain(dialled).chain(dials).collect();
-        let errors = if errors.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", errors.join("; "))
-        };
-        // A membership change needs a quorum. It cures no failing connection, and a member that keeps exiting may do so
-        // because it alone has the data.
-        let is_trying = repeated_exits(cluster, member).is_some() && failed_start(cluster, member).is_none();
-        let is_blocked = member.state == State::Down && obstacle(cluster, member).is_some();
-        let is_dispensable = cluster.serves_reads() && !is_trying && !is_blocked;
-        let replace = |when: &str| match is_dispensable {
-            true if member.is_learner => {
-                format!(" {when}, run `etcdctl member remove {id}`, and add it again with an empty data directory.")
-            }
-            true => format!(
-                " {when}, keep a copy of its directory, and run `etcdctl member replace {id} --peer-urls={}`.",
-                urls_for_shell(&urls)
-            ),
-            false => String::new(),
-        };
-        let failure = failed_start(cluster, member).filter(|_| member.state != State::Partitioned);
-        let (name, evidence, advice) = match member.state {
-            State::Responding | State::Heard | State::Unknown => return None,
-            State::Down if failure.is_some() => (
-                "member-down",
-                format!("It does not respond, and no other member hears from it{errors}."),
-                format!(
-                    "Correct the cause of that error, and start it.{}",
-                    replace("If its data is lost or corrupt")
-                ),
-            ),
-            State::Down => {
-                let (mut meaning, check) = why_absent(cluster, member);
-                meaning.extend(repeated_exits(cluster, member));
-                let remove = match is_dispensable && member.accepts_connections != Some(true) {
-                    true => format!(" If its host is gone for good, run `etcdctl member remove {id}`."),
-                    false => String::new(),
-                };
-                let slot = if member.is_learner {
-                    " As a learner, it cannot be promoted, and can keep another member from joining."
-                } else if cluster.voters().count().is_multiple_of(2) {
-                    " With it, the number of voters is even, so it may have been replaced but never removed."
-                } else {
-                    ""
-                };
-                (
-                    "member-down",
-                    format!("It does not respond, and no other member hears from it{errors}. {meaning}{slot}"),
-                    format!("{check}{remove}{}", replace("If only its data is lost")),
-                )
-            }
-            State::Stray => (
-                "member-in-other-cluster",
-                format!(
-                    "Another cluster responds at its URL{errors}, as after a restore, or a start with an empty data directory \
-                     and other bootstrap flags.{} It does not vote here.",
-                    if cluster.is_split() { " Clients there get other data." } else { "" }
-                ),
-                format!(
-                    "Check which process serves that URL. If it is this member, stop it, keep its data directory, and \
-                     never recover from it.{}",
-                    replace("If its data of this cluster is lost")
-                ),
-            ),
-            State::NeverStarted => (
-                "member-never-started",
-                format!(
-                    "It was added with the peer URL {urls}, and has never joined{errors}.{}{}",
-                    peer_fault(cluster.responding(), member)
-                        .map(|it| format!(" {}", it.meaning))
-                        .unwrap_or_default(),
-                    if member.is_learner {
-                        " As a learner, it can keep another member from joining."
-                    } else {
-                        ""
-                    }
-                ),
-                match cluster.serves_reads() {
-                    true => format!(
-                        "Start it with that peer URL. If it was added by mistake, run `etcdctl member remove {id}`."
-                    ),
-                    false if !cluster.has_formed() => {
-                        "Start it with that peer URL and the same --initial-cluster.".to_owned()
-                    }
-                    false => "Start it with that peer URL and --initial-cluster-state=existing.".to_owned(),
-                },
-            ),
-            State::Partitioned => {
-                let starting = match member.report().is_some_and(|report| report.is_starting) {
-                    true => " It serves no client until it has reached them.",
-                    false => "",
-                };
-                let fault = peer_fault(cluster.responding(), member);
-                (
-                    "member-partitioned",
-                    format!(
-                        "It runs, but has no leader and receives no messages from the other members{errors}.{}{starting}",
-                        fault.map(|fault| format!(" {}", fault.meaning)).unwrap_or_default()
-                    ),
-                    format!(
-                        "{} Its peer URL is {urls}.",
-                        fault.map_or("Check the routes, firewalls and peer certificates.", |it| it.advice(Port::Peer))
-                    ),
-                )
-            }
-        };
-        let severity = if member.state == State::Stray {
-            Severity::Critical
-        } else {
-            Severity::Warning
-        };
-        Some(finding(
-            name,
-            severity,
-            Some(member),
-            &(evidence + &failure.unwrap_or_default()),
-            &advice,
-        ))
+fn absent(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Finding> {
+    match member.state {
+        State::Responding | State::Heard | State::Unknown => None,
+        State::Down => Some(down(cluster, member)),
+        State::Stray => Some(in_other_cluster(cluster, member)),
+        State::NeverStarted => Some(never_started(cluster, member)),
+        State::Partitioned => Some(partitioned(cluster, member)),
+    }
+}
+
+fn peer_urls(member: &Member<'_>) -> String {
+    member.info.map(|info| info.peer_urls.join(",")).unwrap_or_default()
+}
+
+/// The errors of the connections to and from a member, in parentheses. Empty if there are none.
+fn connection_errors(cluster: &Cluster<'_>, member: &Member<'_>) -> String {
+    let dialled = cluster
+        .responding()
+        .find_map(|other| Some(format!("from {}: {}", other.name, other.dial_error(member)?)));
+    let dials = cluster
+        .members
+        .iter()
+        .find_map(|other| Some(format!("to {}: {}", other.name, member.dial_error(other)?)));
+    let errors: Vec<String> = member.errors.iter().cloned().chain(dialled).chain(dials).collect();
+    if errors.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", errors.join("; "))
+    }
+}
+
+/// Whether to suggest removing or replacing an absent member. A membership change needs a quorum. It cures no failing
+/// connection, and a member that keeps exiting may do so because it alone has the data.
+fn is_dispensable(cluster: &Cluster<'_>, member: &Member<'_>) -> bool {
+    let is_trying = repeated_exits(cluster, member).is_some() && failed_start(cluster, member).is_none();
+    let is_blocked = member.state == State::Down && obstacle(cluster, member).is_some();
+    cluster.serves_reads() && !is_trying && !is_blocked
+}
+
+/// A sentence on how to replace the member, which begins with the condition `when`. Empty unless it is dispensable.
+fn how_to_replace(cluster: &Cluster<'_>, member: &Member<'_>, when: &str) -> String {
+    let id = &member.id;
+    if !is_dispensable(cluster, member) {
+        String::new()
+    } else if member.is_learner {
+        format!(" {when}, run `etcdctl member remove {id}`, and add it again with an empty data directory.")
+    } else {
+        format!(
+            " {when}, keep a copy of its directory, and run `etcdctl member replace {id} --peer-urls={}`.",
+            urls_for_shell(&peer_urls(member))
+        )
+    }
+}
+
+fn down(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
+    let errors = connection_errors(cluster, member);
+    let silence = format!("It does not respond, and no other member hears from it{errors}.");
+    if let Some(failure) = failed_start(cluster, member) {
+        let replace = how_to_replace(cluster, member, "If its data is lost or corrupt");
+        let advice = format!("Correct the cause of that error, and start it.{replace}");
+        return warning("member-down", member, &(silence + &failure), &advice);
+    }
+    let why = why_absent(cluster, member);
+    let exits = repeated_exits(cluster, member).unwrap_or_default();
+    let slot = if member.is_learner {
+        " As a learner, it cannot be promoted, and can keep another member from joining."
+    } else if cluster.voters().count().is_multiple_of(2) {
+        " With it, the number of voters is even, so it may have been replaced but never removed."
+    } else {
+        ""
     };
-    members.filter_map(describe).collect()
+    let remove = if is_dispensable(cluster, member) && member.accepts_connections != Some(true) {
+        format!(" If its host is gone for good, run `etcdctl member remove {}`.", member.id)
+    } else {
+        String::new()
+    };
+    let replace = how_to_replace(cluster, member, "If only its data is lost");
+    let evidence = format!("{silence} {}{exits}{slot}", why.meaning);
+    let advice = format!("{}{remove}{replace}", why.advice);
+    warning("member-down", member, &evidence, &advice)
 }
 
-/// The others hear such a member, or cannot tell, so it does not count as down.
+fn in_other_cluster(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
+    let errors = connection_errors(cluster, member);
+    let mut evidence = format!(
+        "Another cluster responds at its URL{errors}, as after a restore, or a start with an empty data directory \
+         and other bootstrap flags.{} It does not vote here.",
+        if cluster.is_split() { " Clients there get other data." } else { "" }
+    );
+    evidence.extend(failed_start(cluster, member));
+    let advice = format!(
+        "Check which process serves that URL. If it is this member, stop it, keep its data directory, and \
+         never recover from it.{}",
+        how_to_replace(cluster, member, "If its data of this cluster is lost")
+    );
+    finding("member-in-other-cluster", Severity::Critical, Some(member), &evidence, &advice)
+}
+
+fn never_started(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
+    let id = &member.id;
+    let urls = peer_urls(member);
+    let errors = connection_errors(cluster, member);
+    let mut evidence = format!(
+        "It was added with the peer URL {urls}, and has never joined{errors}.{}{}",
+        peer_fault(cluster.responding(), member)
+            .map(|it| format!(" {}", it.meaning))
+            .unwrap_or_default(),
+        if member.is_learner {
+            " As a learner, it can keep another member from joining."
+        } else {
+            ""
+        }
+    );
+    evidence.extend(failed_start(cluster, member));
+    let advice = if cluster.serves_reads() {
+        format!("Start it with that peer URL. If it was added by mistake, run `etcdctl member remove {id}`.")
+    } else if !cluster.has_formed() {
+        "Start it with that peer URL and the same --initial-cluster.".to_owned()
+    } else {
+        "Start it with that peer URL and --initial-cluster-state=existing.".to_owned()
+    };
+    warning("member-never-started", member, &evidence, &advice)
+}
+
+fn partitioned(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
+    let urls = peer_urls(member);
+    let errors = connection_errors(cluster, member);
+    let starting = match member.report().is_some_and(|report| report.is_starting) {
+        true => " It serves no client until it has reached them.",
+        false => "",
+    };
+    let fault = peer_fault(cluster.responding(), member);
+    let evidence = format!(
+        "It runs, but has no leader and receives no messages from the other members{errors}.{}{starting}",
+        fault.map(|fault| format!(" {}", fault.meaning)).unwrap_or_default()
+    );
+    let advice = format!(
+        "{} Its peer URL is {urls}.",
+        fault.map_or("Check the routes, firewalls and peer certificates.", |it| it.advice(Port::Peer))
+    );
+    warning("member-partitioned", member, &evidence, &advice)
+}
+
+/// A member accepts the doctor's connection, but does not respond. The other members hear it, or cannot tell, so it
+/// does not count as down.
 pub(super) fn unresponsive(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let is_silent = matches!(member.state, State::Heard | State::Unknown) && member.accepts_connections?;

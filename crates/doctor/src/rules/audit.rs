@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Member};
 
 const DROPPED: &str = "quorate_audit_dropped_records_total";
 
-/// A member with an audit log records its own start.
+/// A member with an audit log records its own start, so one of these counts is positive even without clients.
 fn has_log(member: &Member<'_>) -> bool {
     let counts = ["quorate_audit_written_records_total", "quorate_audit_queued_records", DROPPED];
     counts.iter().any(|name| member.last(name) > Some(0.0))

@@ -33,7 +33,8 @@ pub(super) fn origin(key: &str, address: &str) -> String {
     part("at", key) + &part("from", address)
 }
 
-/// A client can use up what a member then lacks. Without such a lack, its load explains no fault.
+/// If a member lacks memory, CPU or bandwidth, a client's large reads or leaks may be the cause, so they are reported
+/// first. Without such a lack they explain no fault, and later rules report them.
 pub(super) fn exhausting(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let lacks: [Rule; 4] = [resources::memory, host::cpu, network::slow_links, network::packet_loss];
     let mut found = lacks.iter().flat_map(|rule| rule(cluster, earlier));
@@ -52,10 +53,10 @@ pub(super) fn expensive_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Findi
             .iter()
             .filter(|read| read.age_ms < LARGE_READ_WINDOW_MS)
             .collect();
-        let worst = reads
-            .iter()
-            .max_by_key(|read| (read.response_bytes, read.keys))
-            .filter(|_| reads.len() >= MIN_LARGE_READS)?;
+        if reads.len() < MIN_LARGE_READS {
+            return None;
+        }
+        let worst = reads.iter().max_by_key(|read| (read.response_bytes, read.keys))?;
         Some(format!(
             "It served at least {} large reads in the last 5 min. The largest{} visited {} keys, returned {} and took {}.",
             reads.len(),
@@ -66,7 +67,10 @@ pub(super) fn expensive_ranges(cluster: &Cluster<'_>, _: &Findings) -> Vec<Findi
         ))
     };
     let scraped = |member: &Member<'_>| {
-        let (first, last) = member.window().filter(|_| member.report().is_none())?;
+        if member.report().is_some() {
+            return None;
+        }
+        let (first, last) = member.window()?;
         let slow = last
             .histogram("etcd_server_range_duration_seconds", Some(first))
             .above(SLOW_RANGE_SECONDS);
@@ -103,9 +107,10 @@ pub(super) fn slow_watchers(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     const SLOW_WATCHERS: &str = "etcd_debugging_mvcc_slow_watcher_total";
     let describe = |member: &Member<'_>| {
         let Some(report) = member.report() else {
-            let slow = member
-                .last(SLOW_WATCHERS)
-                .filter(|_| member.always(SLOW_WATCHERS, |slow| slow > 0.0))?;
+            if !member.always(SLOW_WATCHERS, |slow| slow > 0.0) {
+                return None;
+            }
+            let slow = member.last(SLOW_WATCHERS)?;
             let evidence = format!("{} lagged throughout the examination.", count(slow as u64, "watcher"));
             let advice =
                 "Find the client that does not read with `ss -tn` on the member's host, and check its CPU and network.";
@@ -132,14 +137,17 @@ pub(super) fn slow_watchers(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     cluster.responding().filter_map(describe).collect()
 }
 
-/// Such a watch is silent, and gets no error.
+/// After a restore, a client may watch from a revision that the cluster has not reached. It gets no event and no error.
 pub(super) fn watches_ahead(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const AHEAD: &str = "quorate_watch_ahead_revisions";
     let newest = cluster.responding().filter_map(|member| member.last(REVISION)).fold(0.0, f64::max);
     let describe = |member: &Member<'_>| {
-        // Without a linearizable read, the member may just be behind.
-        let newest = newest.max(member.read.filter(|_| member.serves_reads())?.revision as f64);
-        let start = member.last(REVISION)? + member.last(AHEAD).filter(|_| member.always(AHEAD, |it| it > 0.0))?;
+        // A watch is also ahead of a member that only lags. A linearizable read gives the cluster's real revision.
+        if !member.serves_reads() || !member.always(AHEAD, |it| it > 0.0) {
+            return None;
+        }
+        let newest = newest.max(member.read?.revision as f64);
+        let start = member.last(REVISION)? + member.last(AHEAD)?;
         let evidence = format!(
             "A client's watch waits for about revision {start}, but the cluster is at {newest}, so it misses all events until \
              then. The revision has probably gone back in a restore from a snapshot."
@@ -151,11 +159,20 @@ pub(super) fn watches_ahead(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     cluster.responding().filter_map(describe).collect()
 }
 
-/// A leak goes on at about the rate that has built it up.
+/// Something that clients can leak.
+struct Leak {
+    id: &'static str,
+    noun: &'static str,
+    /// A smaller count is no finding.
+    many: f64,
+    advice: &'static str,
+}
+
+/// A large count may be normal, and varies a little. A leak goes on at about the rate that has built it up, so the
+/// count must still grow at a quarter of its mean rate since startup.
 pub(super) fn leaks(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    let describe = |member: &Member<'_>,
-                    (id, noun, many, advice): (&'static str, &str, f64, &str),
-                    count: fn(&Scrape) -> Option<f64>| {
+    let describe = |member: &Member<'_>, leak: &Leak, count: fn(&Scrape) -> Option<f64>| {
+        let Leak { id, noun, many, advice } = *leak;
         let (first, last) = member.window()?;
         let now = count(last).filter(|count| *count >= many)?;
         let rate = (now - count(first)?) * 1e3 / last.at_ms.saturating_sub(first.at_ms).max(1) as f64;
@@ -163,25 +180,25 @@ pub(super) fn leaks(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         (rate >= MIN_LEAK_PER_SECOND.max(now / cluster.uptime(member)?.max(1.0) / 4.0))
             .then(|| warning(id, member, &evidence, advice))
     };
-    let watchers = (
-        "watchers-growing",
-        "watchers",
-        MANY_WATCHERS,
-        "Find the client that opens watches and does not cancel them: WATCHERS in `etcdctl top --by=address`.",
-    );
-    let leases = (
-        "leases-growing",
-        "leases",
-        MANY_LEASES,
-        "Find the client that grants a lease for each write, and make it reuse one: LEASE/s in `etcdctl top --by=address`.",
-    );
+    let watchers = Leak {
+        id: "watchers-growing",
+        noun: "watchers",
+        many: MANY_WATCHERS,
+        advice: "Find the client that opens watches and does not cancel them: WATCHERS in `etcdctl top --by=address`.",
+    };
+    let leases = Leak {
+        id: "leases-growing",
+        noun: "leases",
+        many: MANY_LEASES,
+        advice: "Find the client that grants a lease for each write, and make it reuse one: LEASE/s in `etcdctl top --by=address`.",
+    };
     let live = |scrape: &Scrape| {
         Some(scrape.sum("etcd_debugging_lease_granted_total")? - scrape.sum("etcd_debugging_lease_revoked_total")?)
     };
     let open = |scrape: &Scrape| scrape.sum("etcd_debugging_mvcc_watcher_total");
-    let of_watchers = cluster.responding().filter_map(|member| describe(member, watchers, open));
+    let of_watchers = cluster.responding().filter_map(|member| describe(member, &watchers, open));
     // All members have the same leases.
     of_watchers
-        .chain(cluster.responding().find_map(|member| describe(member, leases, live)))
+        .chain(cluster.responding().find_map(|member| describe(member, &leases, live)))
         .collect()
 }

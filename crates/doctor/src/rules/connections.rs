@@ -202,7 +202,8 @@ static FAULTS: [Fault; 19] = [
 
 /// The most telling fault among the errors.
 pub(super) fn fault<'e>(errors: impl IntoIterator<Item = &'e str>) -> Option<&'static Fault> {
-    // A host may be named after any of the phrases.
+    // An error can include a host name such as `proxy-1.example`, which would match a phrase. So words that look like
+    // names or addresses are left out.
     let is_prose = |word: &&str| !word.trim_end_matches(':').contains(['.', '-', ':']);
     let prose = |error: &str| Vec::from_iter(error.split(' ').filter(is_prose)).join(" ").to_lowercase();
     let errors: Vec<String> = errors.into_iter().map(prose).collect();

@@ -35,88 +35,100 @@ enum Counts {
 
 const FREQUENT_MS: u64 = 5000;
 
-/// A phrase of the error, when it counts, its cause, and the advice.
-const ERRORS: [(&str, Counts, &str, &str); 14] = [
-    ("request is too large", Counts::IfRepeated, TOO_LARGE.0, TOO_LARGE.1),
-    ("larger than max", Counts::IfRepeated, TOO_LARGE.0, TOO_LARGE.1),
-    (
-        "too many operations",
-        Counts::IfRepeated,
-        "The transaction exceeds --max-txn-ops.",
-        "Split the transaction, or raise --max-txn-ops on all members.",
-    ),
-    (
-        "permission denied",
-        Counts::IfRepeated,
-        "The client's user, or its certificate's common name, is no user or lacks a role that permits it.",
-        "Compare `etcdctl user get USER --detail` with what that client does.",
-    ),
-    (
-        "user name is empty",
-        Counts::IfRepeated,
-        "Authentication is on, and the client sends no credentials.",
-        "Give that client a user and a password, or a certificate whose common name is a user.",
-    ),
-    (
-        "authentication failed",
-        Counts::IfRepeated,
-        "The client has a wrong user name or password.",
-        "Correct that client's credentials.",
-    ),
-    (
-        "invalid auth token",
-        Counts::Never,
-        "The client's token has expired, is from before a restart, or was signed with another key.",
-        "Make that client log in again after this error, and give all members the same --auth-token.",
-    ),
-    (
-        "auth store is old",
-        Counts::IfFrequent,
-        "Users or roles have changed since the client logged in.",
-        "Make that client log in again after this error.",
-    ),
-    (
-        "has been compacted",
-        Counts::IfFrequent,
-        "The client reads or watches from a revision that a compaction has discarded.",
-        "Make that client list again after this error. If it does, keep more history: see --auto-compaction-retention, \
-         and any client that compacts.",
-    ),
-    (
-        "future revision",
-        Counts::IfFrequent,
-        "The client knows a later revision than the cluster has, as after a restore or from another cluster.",
-        "Restart that client. In future, restore with --bump-revision and --mark-compacted.",
-    ),
-    (
-        "lease not found",
-        Counts::IfFrequent,
-        "The client uses a lease that has expired or was revoked.",
-        "Make that client grant a new lease after this error, and check that it renews well within the TTL.",
-    ),
-    (
-        "for learner",
-        Counts::IfRepeated,
-        "The client's endpoints include this learner.",
-        "Remove the learner from the clients' endpoints and load balancers until it is promoted.",
-    ),
-    (
-        "duplicate key",
-        Counts::IfRepeated,
-        "The client's transaction writes one key twice.",
-        "Correct that client.",
-    ),
-    (
-        "too_many_pings",
-        Counts::IfRepeated,
-        "The client sends keep-alive pings more often than --grpc-keepalive-min-time allows, or without an open call.",
-        "Raise that client's keep-alive time and stop its pings without calls, or lower --grpc-keepalive-min-time.",
-    ),
+/// An error whose text shows its cause.
+struct KnownError {
+    phrase: &'static str,
+    counts: Counts,
+    cause: &'static str,
+    advice: &'static str,
+}
+
+const ERRORS: [KnownError; 14] = [
+    TOO_LARGE,
+    KnownError {
+        phrase: "larger than max",
+        ..TOO_LARGE
+    },
+    KnownError {
+        phrase: "too many operations",
+        counts: Counts::IfRepeated,
+        cause: "The transaction exceeds --max-txn-ops.",
+        advice: "Split the transaction, or raise --max-txn-ops on all members.",
+    },
+    KnownError {
+        phrase: "permission denied",
+        counts: Counts::IfRepeated,
+        cause: "The client's user, or its certificate's common name, is no user or lacks a role that permits it.",
+        advice: "Compare `etcdctl user get USER --detail` with what that client does.",
+    },
+    KnownError {
+        phrase: "user name is empty",
+        counts: Counts::IfRepeated,
+        cause: "Authentication is on, and the client sends no credentials.",
+        advice: "Give that client a user and a password, or a certificate whose common name is a user.",
+    },
+    KnownError {
+        phrase: "authentication failed",
+        counts: Counts::IfRepeated,
+        cause: "The client has a wrong user name or password.",
+        advice: "Correct that client's credentials.",
+    },
+    KnownError {
+        phrase: "invalid auth token",
+        counts: Counts::Never,
+        cause: "The client's token has expired, is from before a restart, or was signed with another key.",
+        advice: "Make that client log in again after this error, and give all members the same --auth-token.",
+    },
+    KnownError {
+        phrase: "auth store is old",
+        counts: Counts::IfFrequent,
+        cause: "Users or roles have changed since the client logged in.",
+        advice: "Make that client log in again after this error.",
+    },
+    KnownError {
+        phrase: "has been compacted",
+        counts: Counts::IfFrequent,
+        cause: "The client reads or watches from a revision that a compaction has discarded.",
+        advice: "Make that client list again after this error. If it does, keep more history: see \
+                 --auto-compaction-retention, and any client that compacts.",
+    },
+    KnownError {
+        phrase: "future revision",
+        counts: Counts::IfFrequent,
+        cause: "The client knows a later revision than the cluster has, as after a restore or from another cluster.",
+        advice: "Restart that client. In future, restore with --bump-revision and --mark-compacted.",
+    },
+    KnownError {
+        phrase: "lease not found",
+        counts: Counts::IfFrequent,
+        cause: "The client uses a lease that has expired or was revoked.",
+        advice: "Make that client grant a new lease after this error, and check that it renews well within the TTL.",
+    },
+    KnownError {
+        phrase: "for learner",
+        counts: Counts::IfRepeated,
+        cause: "The client's endpoints include this learner.",
+        advice: "Remove the learner from the clients' endpoints and load balancers until it is promoted.",
+    },
+    KnownError {
+        phrase: "duplicate key",
+        counts: Counts::IfRepeated,
+        cause: "The client's transaction writes one key twice.",
+        advice: "Correct that client.",
+    },
+    KnownError {
+        phrase: "too_many_pings",
+        counts: Counts::IfRepeated,
+        cause: "The client sends keep-alive pings more often than --grpc-keepalive-min-time allows, or without an open call.",
+        advice: "Raise that client's keep-alive time and stop its pings without calls, or lower --grpc-keepalive-min-time.",
+    },
 ];
-const TOO_LARGE: (&str, &str) = (
-    "The request exceeds --max-request-bytes.",
-    "Make that client store less in one request, or raise --max-request-bytes on all members.",
-);
+const TOO_LARGE: KnownError = KnownError {
+    phrase: "request is too large",
+    counts: Counts::IfRepeated,
+    cause: "The request exceeds --max-request-bytes.",
+    advice: "Make that client store less in one request, or raise --max-request-bytes on all members.",
+};
 
 /// What a gRPC code suggests. The other codes are ordinary answers, such as the revocation of an expired lease.
 fn meaning(code: &str, method: &str) -> Option<&'static str> {
@@ -136,17 +148,29 @@ fn meaning(code: &str, method: &str) -> Option<&'static str> {
     })
 }
 
-/// The evidence if many requests failed during the examination, with the method that failed most, and whether that error is
-/// the client's own.
-fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'e str, bool)> {
+/// The failed requests that a member's metrics show.
+struct Counted<'e> {
+    evidence: String,
+    /// The method that failed most.
+    method: &'e str,
+    /// That method's error is the client's own fault.
+    is_own: bool,
+}
+
+/// `None` unless many requests failed during the examination.
+fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<Counted<'e>> {
     let (first, last) = member.window()?;
-    // Of the doctor's two reads, a refused one is not recorded.
+    // The metrics also count the doctor's own two reads. A refused one is not recorded, so its failures are the reads
+    // that were not served.
     let served = |probe: &Probe| probe.reads.iter().filter(|read| read.revision > 0).count();
     let own_failures: usize = member.probes.iter().map(|probe| 2_usize.saturating_sub(served(probe))).sum();
     let recurring = MIN_FAILURES.max(cluster.uptime(member).unwrap_or(0.0) / RECURRENCE_SECONDS);
-    let (mut total, mut failed, mut has_failed_before) = (0.0, BTreeMap::<(&str, &str), f64>::new(), false);
+    let mut total = 0.0;
+    let mut failed = BTreeMap::<(&str, &str), f64>::new();
+    let mut has_failed_before = false;
     for (labels, count) in last.each("grpc_server_handled_total") {
-        let (method, code) = (label(labels, "grpc_method")?, label(labels, "grpc_code")?);
+        let method = label(labels, "grpc_method")?;
+        let code = label(labels, "grpc_code")?;
         let is_data = matches!(label(labels, "grpc_service")?, "etcdserverpb.KV" | "etcdserverpb.Lease");
         let is_endless = matches!(method, "Watch" | "LeaseKeepAlive");
         // Such a stream also ends with these codes when its client leaves.
@@ -161,7 +185,7 @@ fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'
         if method == "Range" {
             count -= own_failures as f64;
         } else if method == "Authenticate" && member.has_slow_login() {
-            // One for each of its two examinations.
+            // The doctor's own login has timed out, once in each of its two examinations.
             count -= 2.0;
         }
         if count > 0.0 && meaning(code, method).is_some() {
@@ -172,7 +196,7 @@ fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'
         }
     }
     let count: f64 = failed.values().sum();
-    let ((code, method), _) = failed.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+    let ((code, method), _) = failed.into_iter().max_by(|(_, a), (_, b)| a.total_cmp(b))?;
     let evidence = format!(
         "{count} of {total} requests failed just now, mostly {method} with {code}: {}.",
         meaning(code, method)?
@@ -186,7 +210,11 @@ fn counted<'e>(cluster: &Cluster<'e>, member: &Member<'e>) -> Option<(String, &'
         "NotFound",
         "FailedPrecondition",
     ];
-    is_failing.then_some((evidence, method, is_own.contains(&code)))
+    is_failing.then_some(Counted {
+        evidence,
+        method,
+        is_own: is_own.contains(&code),
+    })
 }
 
 /// Whether the failures have gone on for a while, at most `pause_ms` apart on average, and the next is not overdue.
@@ -239,17 +267,18 @@ fn failures<'e>(member: &Member<'e>) -> impl Iterator<Item = &'e Failure> + Clon
 }
 
 pub(super) fn requests(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
-    let known = |failure: &Failure| ERRORS.iter().find(|(phrase, ..)| failure.error.contains(phrase));
-    let lasts = |failure: &&Failure| match known(failure).map_or(Counts::Never, |(_, counts, ..)| *counts) {
+    let known = |failure: &Failure| ERRORS.iter().find(|error| failure.error.contains(error.phrase));
+    let lasts = |failure: &&Failure| match known(failure).map_or(Counts::Never, |error| error.counts) {
         Counts::IfRepeated => recurs(failure, u64::MAX),
         Counts::IfFrequent => recurs(failure, FREQUENT_MS),
         Counts::Never => false,
     };
     let at = |member| {
-        let (counted, failures) = (counted(cluster, member), failures(member).filter(|it| concerns_clients(it)));
+        let counted = counted(cluster, member);
+        let failures = failures(member).filter(|it| concerns_clients(it));
         let most = |failure: &&Failure| failure.count;
         let failure = match &counted {
-            Some((_, method, is_own)) => {
+            Some(Counted { method, is_own, .. }) => {
                 let is_oversized = |failure: &Failure| failure.error.contains("larger than max");
                 let is_alike = |failure: &Failure| known(failure).is_some() == *is_own || is_oversized(failure);
                 let current = failures.filter(|it| it.age_ms <= JUST_NOW_MS && it.method == *method && is_alike(it));
@@ -258,11 +287,11 @@ pub(super) fn requests(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding
             None => failures.filter(lasts).max_by_key(most),
         };
         let (evidence, advice) = match (failure, failure.and_then(known)) {
-            (Some(failure), Some((.., cause, advice))) => {
+            (Some(failure), Some(KnownError { cause, advice, .. })) => {
                 (format!("{} {cause}", describe(failure)), (*advice).to_owned())
             }
             _ => {
-                let (evidence, _, is_own) = counted?;
+                let Counted { evidence, is_own, .. } = counted?;
                 let advice = match is_own {
                     true => "Find the client that gets this error in the clients' logs.".to_owned(),
                     false if is_known_to_fail(earlier, member) => return None,

@@ -59,8 +59,11 @@ pub(super) fn unfit(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             &advice,
         ))
     };
-    // Without a leader, that is the finding.
-    cluster.responding().filter(|_| cluster.has_leader()).filter_map(describe).collect()
+    // Without a leader, any member may be unfit for that reason alone, and the quorum rules report it.
+    if !cluster.has_leader() {
+        return Vec::new();
+    }
+    cluster.responding().filter_map(describe).collect()
 }
 
 pub(super) fn lagging_standby(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {

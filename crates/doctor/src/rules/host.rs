@@ -11,9 +11,19 @@ use crate::{Finding, Severity};
 pub(super) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 pub(super) const DISK_ADVICE: &str = "Check the volume of its data directory with `iostat -x 1` and `dmesg`.";
-/// A WAL sync, and a database commit, for which no request waits: the stage, its name, and how many seconds are a stall.
-pub(super) const DISK_STAGES: [(&str, &str, f64); 2] =
-    [("fsync", "A WAL fsync", 1.0), ("commit", "A database commit", 5.0)];
+/// No request waits for a database commit, so it may take longer than a WAL sync.
+pub(super) const DISK_STAGES: [DiskStage; 2] = [
+    DiskStage {
+        stage: "fsync",
+        name: "A WAL fsync",
+        stall_seconds: 1.0,
+    },
+    DiskStage {
+        stage: "commit",
+        name: "A database commit",
+        stall_seconds: 5.0,
+    },
+];
 const SLOW_MEDIAN_SECONDS: f64 = 0.02;
 const SPIKE_SECONDS: f64 = 0.25;
 const MIN_SPIKES: f64 = 4.0;
@@ -25,17 +35,29 @@ const MIN_LOST_SECONDS: f64 = 0.25;
 const THROTTLED_SHARE: f64 = 0.1;
 const MAX_SKEW_MS: i64 = 1000;
 
+/// A kind of disk write that the recorder times.
+pub(super) struct DiskStage {
+    pub stage: &'static str,
+    /// How a finding names it.
+    pub name: &'static str,
+    pub stall_seconds: f64,
+}
+
 pub(super) fn hung_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let pending = |member: &Member<'_>| {
         let in_flight = &member.report()?.in_flight;
-        DISK_STAGES.iter().find_map(|(stage, name, limit)| {
-            let age = in_flight.iter().find(|work| work.stage == *stage)?.age_ms as f64 / 1e3;
-            (age >= *limit).then(|| format!("{name} has been pending for {}.", time(age)))
+        DISK_STAGES.iter().find_map(|disk| {
+            let age = in_flight.iter().find(|work| work.stage == disk.stage)?.age_ms as f64 / 1e3;
+            (age >= disk.stall_seconds).then(|| format!("{} has been pending for {}.", disk.name, time(age)))
         })
     };
-    // In etcd, a sync that never returns is in no metric.
+    // In etcd, a sync that never returns is in no metric. So the doctor infers it from a member that still receives the
+    // leader's messages, but neither syncs nor responds.
     let inferred = |member: &Member<'_>| {
-        let leader = cluster.leader().filter(|_| member.report().is_none())?;
+        if member.report().is_some() {
+            return None;
+        }
+        let leader = cluster.leader()?;
         let synced = leader.change(FSYNCS).filter(|syncs| *syncs >= MIN_FSYNCS)?;
         let is_stuck = member.change(FSYNCS)? == 0.0 && member.change(COMMITTED)? == 0.0 && member.hears(leader);
         let is_installing = member
@@ -56,7 +78,7 @@ pub(super) fn hung_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 
 pub(super) fn slow_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
-        let (count, median, p99, when) = fsync_times(member)?;
+        let FsyncTimes { count, median, p99, when } = fsync_times(member)?;
         let times = if median >= SLOW_MEDIAN_SECONDS {
             format!(
                 "The median WAL fsync took {}, and the p99 {} ({count} fsyncs {when}).",
@@ -69,11 +91,11 @@ pub(super) fn slow_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         let evidence = format!("{times} etcd recommends a p99 under 10 ms.");
         let leads = cluster.leader().is_some_and(|leader| leader.id == member.id);
         let is_faster = |other: &&Member<'_>| {
-            other.serves_reads() && fsync_times(other).is_some_and(|times| times.1 < median / 2.0)
+            other.serves_reads() && fsync_times(other).is_some_and(|times| times.median < median / 2.0)
         };
-        let meanwhile = match cluster.voters().find(is_faster).filter(|_| leads) {
-            Some(other) => format!(" Meanwhile, run `etcdctl move-leader {}`.", other.id),
-            None => String::new(),
+        let meanwhile = match cluster.voters().find(is_faster) {
+            Some(other) if leads => format!(" Meanwhile, run `etcdctl move-leader {}`.", other.id),
+            _ => String::new(),
         };
         Some(warning(
             "slow-disk",
@@ -84,7 +106,10 @@ pub(super) fn slow_disk(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     };
     // etcd holds a lock that all requests need while it commits.
     let of_database = |member: &Member<'_>| {
-        let (first, last) = member.window().filter(|_| !member.is_quorate())?;
+        if member.is_quorate() {
+            return None;
+        }
+        let (first, last) = member.window()?;
         let commits = last.histogram("etcd_disk_backend_commit_duration_seconds", Some(first));
         let evidence = format!("The median database commit took {} just now.", time(commits.quantile(0.5)));
         (commits.count() >= 2.0 && commits.quantile(0.5) >= SPIKE_SECONDS)
@@ -110,21 +135,34 @@ fn spikes(member: &Member<'_>) -> Option<String> {
         "The p99 of WAL fsyncs exceeded {} in {spiky} periods of 10 s in the last 5 min.",
         time(SPIKE_SECONDS)
     );
-    // A recorder shows whether the spikes have ended.
+    // The histogram since startup also holds spikes that ended long ago. If the member has a recorder, they count only
+    // if that shows a recent one.
     let may_last = spiky > 0 || member.report().is_none();
     member
         .window()
         .and_then(|(first, _)| scraped(Some(first), "just now"))
-        .or_else(|| scraped(None, "since it started").filter(|_| may_last))
+        .or_else(|| if may_last { scraped(None, "since it started") } else { None })
         .or((spiky as f64 >= MIN_SPIKES).then_some(recorded))
 }
 
-/// The count, median and p99 of the most recent period with enough fsyncs, and that period.
-fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
+/// The WAL fsyncs of one period. The times are in seconds.
+struct FsyncTimes {
+    count: f64,
+    median: f64,
+    p99: f64,
+    when: String,
+}
+
+/// The most recent period with enough fsyncs.
+fn fsync_times(member: &Member<'_>) -> Option<FsyncTimes> {
     let scraped = |since, when: &str| {
         let times = member.scrapes().last()?.histogram(FSYNC, since);
-        (times.count() >= MIN_FSYNCS)
-            .then(|| (times.count(), times.quantile(0.5), times.quantile(0.99), when.to_owned()))
+        (times.count() >= MIN_FSYNCS).then(|| FsyncTimes {
+            count: times.count(),
+            median: times.quantile(0.5),
+            p99: times.quantile(0.99),
+            when: when.to_owned(),
+        })
     };
     let recorded = || {
         let (age, times) = member.stage("fsync", 300).find(|(_, times)| times.count as f64 >= MIN_FSYNCS)?;
@@ -133,7 +171,12 @@ fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
         } else {
             format!("{} ago", time(age))
         };
-        Some((times.count as f64, times.p50_us as f64 / 1e6, times.p99_us as f64 / 1e6, when))
+        Some(FsyncTimes {
+            count: times.count as f64,
+            median: times.p50_us as f64 / 1e6,
+            p99: times.p99_us as f64 / 1e6,
+            when,
+        })
     };
     let current = member.window().and_then(|(first, _)| scraped(Some(first), "just now"));
     current.or_else(recorded).or_else(|| scraped(None, "since it started"))
@@ -141,7 +184,8 @@ fn fsync_times(member: &Member<'_>) -> Option<(f64, f64, f64, String)> {
 
 pub(super) fn cpu(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
-        let (mut throttled, mut total) = (0.0, 0.0);
+        let mut throttled = 0.0;
+        let mut total = 0.0;
         for interval in member.intervals(10) {
             throttled += interval.throttled_ms as f64 / 1e3;
             total += interval.duration_ms as f64 / 1e3;
@@ -178,15 +222,20 @@ fn late_wakeups(member: &Member<'_>) -> Option<String> {
     (late >= (wakeups.count() / 4.0).max(3.0)).then_some(evidence)
 }
 
-/// etcd has no such measure. The fastest response gives the network's share.
+/// etcd does not measure late wakeups, so the doctor times trivial HTTP requests instead. The fastest response gives
+/// the network's share, and the rest counts as a wait for the CPU.
 fn late_responses(member: &Member<'_>) -> Option<String> {
-    let times = &member.probes.iter().find(|_| member.report().is_none())?.response_times_us;
+    if member.report().is_some() {
+        return None;
+    }
+    let times = &member.probes.first()?.response_times_us;
     let fastest = *times.iter().min()?;
     let delays = times
         .iter()
         .map(|time| (time - fastest) as f64 / 1e6)
         .filter(|delay| *delay > LATE_SECONDS);
-    let (late, lost) = (delays.clone().count(), delays.sum::<f64>());
+    let late = delays.clone().count();
+    let lost = delays.sum::<f64>();
     let evidence = format!(
         "{late} of {} trivial HTTP requests were late, by {} in total.",
         times.len(),

@@ -28,86 +28,133 @@ const DELAYED_SHARE: f64 = 0.1;
 /// A key or a client is named if it has this share of a sample's top rows.
 const DOMINANT_SHARE: f64 = 0.5;
 
-/// The row that dominates a sample by `weight`, and its weight per second.
-fn dominant<'e>(probe: &Probe, rows: &'e [TrafficRow], weight: fn(&TrafficRow) -> u64) -> Option<(&'e str, f64)> {
+/// A key or a client that dominates a sample.
+struct Dominant<'e> {
+    name: &'e str,
+    /// Its weight per second.
+    rate: f64,
+}
+
+/// The row that dominates a sample by `weight`.
+fn dominant<'e>(probe: &Probe, rows: &'e [TrafficRow], weight: fn(&TrafficRow) -> u64) -> Option<Dominant<'e>> {
     let top = rows.iter().max_by_key(|row| weight(row)).filter(|row| weight(row) > 0)?;
     let total: f64 = rows.iter().map(|row| weight(row) as f64).sum();
     let rate = weight(top) as f64 * 1e3 / probe.sample_ms.max(1) as f64;
-    (weight(top) as f64 >= DOMINANT_SHARE * total).then_some((&top.name, rate))
+    (weight(top) as f64 >= DOMINANT_SHARE * total).then_some(Dominant { name: &top.name, rate })
 }
 
 /// A sentence about the key and the client that account for most of the written bytes, if any do.
 pub(super) fn heaviest_writer(cluster: &Cluster<'_>) -> Option<String> {
     let written = |row: &TrafficRow| if row.writes > 0 { row.request_bytes } else { 0 };
     let probes = cluster.responding().flat_map(|member| &member.probes);
-    let (probe, (client, rate)) = probes
+    let (probe, Dominant { name: client, rate }) = probes
         .filter_map(|probe| Some((probe, dominant(probe, &probe.busiest_clients, written)?)))
-        .max_by(|a, b| a.1.1.total_cmp(&b.1.1))?;
-    // After an alarm, what is left may be the ordinary clients.
+        .max_by(|(_, a), (_, b)| a.rate.total_cmp(&b.rate))?;
+    // After a NOSPACE alarm, the client that filled the database may have stopped. The heaviest writer is then an
+    // ordinary client, which must not be blamed.
     if rate < MIN_WRITER_BYTES {
         return None;
     }
-    let key = dominant(probe, &probe.busiest_keys, written).filter(|(_, own)| *own >= DOMINANT_SHARE * rate);
-    let key = key.map(|(key, _)| format!(", mostly to rewrite the key {key}")).unwrap_or_default();
+    let key = dominant(probe, &probe.busiest_keys, written).filter(|key| key.rate >= DOMINANT_SHARE * rate);
+    let key = key
+        .map(|key| format!(", mostly to rewrite the key {}", key.name))
+        .unwrap_or_default();
     Some(format!(
         " The heaviest writer is {client}, which sends {} a second{key}.",
         size(rate)
     ))
 }
 
-/// A histogram's observations during the examination: those that were delayed, and all.
-fn delayed(member: &Member<'_>, name: &str) -> Option<(f64, f64)> {
+/// A histogram's observations during the examination.
+struct Observations {
+    slow: f64,
+    all: f64,
+}
+
+fn delayed(member: &Member<'_>, name: &str) -> Option<Observations> {
     let (first, last) = member.window()?;
     let times = last.histogram(name, Some(first));
-    Some((times.above(DELAYED_SECONDS), times.count()))
+    Some(Observations {
+        slow: times.above(DELAYED_SECONDS),
+        all: times.count(),
+    })
 }
 
 fn cores(member: &Member<'_>) -> f64 {
     member.rate("process_cpu_seconds_total")
 }
 
-/// How many times over its highest threshold a member's load is, and the finding.
-fn heavy_load(member: &Member<'_>) -> Option<(f64, Finding)> {
-    let methods =
-        BTreeSet::from_iter(member.scrapes().last()?.each(MESSAGES).filter_map(|it| label(it.0, "grpc_method")));
+/// One kind of load on a member.
+struct Load {
+    /// How many times its threshold it is.
+    factor: f64,
+    what: String,
+    fix: &'static str,
+}
+
+/// The bytes per second that a member has "received" from its clients, or "sent" to them.
+fn client_bytes(member: &Member<'_>, direction: &str) -> f64 {
+    member.rate(&format!("etcd_network_client_grpc_{direction}_bytes_total"))
+}
+
+/// The kind of load that is furthest over its threshold, if any reaches it.
+fn highest_load(member: &Member<'_>) -> Option<Load> {
+    let methods = BTreeSet::from_iter(
+        member
+            .scrapes()
+            .last()?
+            .each(MESSAGES)
+            .filter_map(|(labels, _)| label(labels, "grpc_method")),
+    );
     let rate = |method: &str| member.rate(&format!("{MESSAGES} grpc_method={method}"));
     let method = methods.into_iter().max_by(|a, b| rate(a).total_cmp(&rate(b)))?;
-    let [received, sent] =
-        ["received", "sent"].map(|it| member.rate(&format!("etcd_network_client_grpc_{it}_bytes_total")));
-    let (requests, logins) = (member.rate(MESSAGES), rate("Authenticate"));
+    let received = client_bytes(member, "received");
+    let sent = client_bytes(member, "sent");
+    let requests = member.rate(MESSAGES);
+    let logins = rate("Authenticate");
     let responses = member.rate("grpc_server_msg_sent_total grpc_method=Watch");
     let kinds = [
-        (
-            requests / HEAVY_REQUESTS,
-            format!("Clients send it {requests:.0} requests a second, mostly {method}."),
-            "Slow that client down",
-        ),
-        (
-            received / HEAVY_BYTES,
-            format!("Clients send it {} a second.", size(received)),
-            "Make that client write less",
-        ),
-        (
-            sent / HEAVY_BYTES,
-            format!(
+        Load {
+            factor: requests / HEAVY_REQUESTS,
+            what: format!("Clients send it {requests:.0} requests a second, mostly {method}."),
+            fix: "Slow that client down",
+        },
+        Load {
+            factor: received / HEAVY_BYTES,
+            what: format!("Clients send it {} a second.", size(received)),
+            fix: "Make that client write less",
+        },
+        Load {
+            factor: sent / HEAVY_BYTES,
+            what: format!(
                 "It sends its clients {} a second, in {responses:.0} watch responses and {:.0} ranges.",
                 size(sent),
                 rate("Range")
             ),
-            "Make that client read or watch less",
-        ),
-        (
-            responses / HEAVY_WATCH_RESPONSES,
-            format!("It sends {responses:.0} watch responses a second, because many watchers get each write."),
-            "Reduce the watchers or the writes to their keys",
-        ),
-        (
-            logins / HEAVY_LOGINS,
-            format!("Clients log in {logins:.0} times a second, and each login computes a bcrypt hash."),
-            "Make that client reuse its token or use a certificate",
-        ),
+            fix: "Make that client read or watch less",
+        },
+        Load {
+            factor: responses / HEAVY_WATCH_RESPONSES,
+            what: format!("It sends {responses:.0} watch responses a second, because many watchers get each write."),
+            fix: "Reduce the watchers or the writes to their keys",
+        },
+        Load {
+            factor: logins / HEAVY_LOGINS,
+            what: format!("Clients log in {logins:.0} times a second, and each login computes a bcrypt hash."),
+            fix: "Make that client reuse its token or use a certificate",
+        },
     ];
-    let (load, what, fix) = kinds.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|it| it.0 >= 1.0)?;
+    kinds
+        .into_iter()
+        .max_by(|a, b| a.factor.total_cmp(&b.factor))
+        .filter(|load| load.factor >= 1.0)
+}
+
+fn heavy_load(member: &Member<'_>, load: Load) -> Finding {
+    let Load { what, fix, .. } = load;
+    let received = client_bytes(member, "received");
+    let sent = client_bytes(member, "sent");
+    let requests = member.rate(MESSAGES);
     let weight: fn(&TrafficRow) -> u64 = match received.max(sent) >= HEAVY_BYTES {
         true => |row| row.request_bytes.saturating_add(row.response_bytes).saturating_add(row.watch_bytes),
         false => |row| row.reads.saturating_add(row.writes).saturating_add(row.lease_grants),
@@ -119,8 +166,8 @@ fn heavy_load(member: &Member<'_>) -> Option<(f64, Finding)> {
             requests
         };
         let top = member.probes.iter().find_map(|probe| dominant(probe, rows(probe), weight));
-        let top = top.filter(|(_, rate)| *rate >= DOMINANT_SHARE * all / 2.0);
-        top.map(|(name, _)| format!(" {words} {name}.")).unwrap_or_default()
+        let top = top.filter(|top| top.rate >= DOMINANT_SHARE * all / 2.0);
+        top.map(|top| format!(" {words} {}.", top.name)).unwrap_or_default()
     };
     let evidence = format!(
         "{what} It uses {:.1} cores.{}{}",
@@ -134,14 +181,15 @@ fn heavy_load(member: &Member<'_>) -> Option<(f64, Finding)> {
         "`ss -tni` on its host"
     };
     let advice = format!("{fix}: find it with {find}. If the load is intended, give the members more resources.");
-    Some((load, warning("heavy-load", member, &evidence, &advice)))
+    warning("heavy-load", member, &evidence, &advice)
 }
 
-/// Quorate does neither under a lock that requests need.
+/// etcd compacts in batches, each under a lock that requests need. Quorate does not, so this applies only to etcd.
 fn maintenance(member: &Member<'_>) -> Option<Finding> {
-    let deleted = member
-        .change("etcd_debugging_mvcc_db_compaction_keys_total")
-        .filter(|_| !member.is_quorate())?;
+    if member.is_quorate() {
+        return None;
+    }
+    let deleted = member.change("etcd_debugging_mvcc_db_compaction_keys_total")?;
     let batches = member.change("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_count")?;
     let evidence = "It is compacting a long history, and requests wait for each batch.";
     let advice = "Wait until it has ended. Compact more often, so that each compaction is short.";
@@ -157,7 +205,7 @@ fn network(cluster: &Cluster<'_>) -> Option<Finding> {
             "etcd_server_range_duration_seconds",
         ];
         let mut pings = member.probes.iter().flat_map(|probe| &probe.response_times_us).peekable();
-        stages.iter().all(|name| delayed(member, name).is_some_and(|(slow, _)| slow == 0.0))
+        stages.iter().all(|name| delayed(member, name).is_some_and(|seen| seen.slow == 0.0))
             && member.change(&format!("{FSYNC}_count")) > Some(0.0)
             && member
                 .window()
@@ -176,8 +224,12 @@ fn network(cluster: &Cluster<'_>) -> Option<Finding> {
 }
 
 fn heaviest(cluster: &Cluster<'_>, is_affected: impl Fn(&Member<'_>) -> bool) -> Option<Finding> {
-    let loads = cluster.responding().filter(|member| is_affected(member)).filter_map(heavy_load);
-    loads.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, finding)| finding)
+    let loads = cluster
+        .responding()
+        .filter(|member| is_affected(member))
+        .filter_map(|member| Some((member, highest_load(member)?)));
+    let (member, load) = loads.max_by(|(_, a), (_, b)| a.factor.total_cmp(&b.factor))?;
+    Some(heavy_load(member, load))
 }
 
 /// The cause of what would otherwise be the first finding, if there is one.
@@ -185,9 +237,7 @@ pub(super) fn cause(cluster: &Cluster<'_>, first: &Finding) -> Option<Finding> {
     let is_unexplained = findings::is_unexplained(first);
     let is_affected = |member: &Member<'_>| match first.id {
         "cpu-starved" => cores(member) >= BUSY_CORES,
-        "slow-link" | "packet-loss" => ["received", "sent"]
-            .iter()
-            .any(|it| member.rate(&format!("etcd_network_client_grpc_{it}_bytes_total")) >= HEAVY_BYTES),
+        "slow-link" | "packet-loss" => ["received", "sent"].iter().any(|it| client_bytes(member, it) >= HEAVY_BYTES),
         "lagging-follower" | "member-unfit" | "memory-nearly-used" | "slow-watchers" => true,
         _ => is_unexplained,
     };
@@ -205,7 +255,7 @@ pub(super) fn delays(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> 
     if !earlier.is_empty() {
         return Vec::new();
     }
-    let is_delayed = |(slow, all): (f64, f64)| slow >= (DELAYED_SHARE * all).max(3.0);
+    let is_delayed = |seen: Observations| seen.slow >= (DELAYED_SHARE * seen.all).max(3.0);
     Vec::from_iter(heaviest(cluster, |member| {
         delayed(member, "etcd_server_request_duration_seconds").is_some_and(is_delayed)
     }))

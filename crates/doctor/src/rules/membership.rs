@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::connections::{Port, fault};
-use super::{Findings, absence, finding, names, warning};
+use super::{Explanation, Findings, absence, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::{count, time};
 use crate::{Finding, Probe, Severity};
@@ -16,28 +16,30 @@ const ELECTION_WINDOW_SECONDS: f64 = 900.0;
 const SHORT_ELECTION_TIMEOUT_SECONDS: f64 = 0.5;
 
 /// Why no endpoint can be examined, and what to check.
-fn why_unreachable(cluster: &Cluster<'_>) -> (&'static str, &'static str) {
+fn why_unreachable(cluster: &Cluster<'_>) -> Explanation {
     let probes = &cluster.evidence.probes;
     let errors = probes.iter().filter_map(|probe| probe.errors.get("Status").map(String::as_str));
     let accepts = |answer| probes.iter().any(|probe| probe.accepts_connections == Some(answer));
     match fault(errors) {
-        Some(fault) if fault.has_response || !accepts(true) => (fault.meaning, fault.advice(Port::Client)),
-        _ if probes.iter().filter(|probe| probe.accepts_connections == Some(true)).count() > 1 => (
+        Some(fault) if fault.has_response || !accepts(true) => {
+            Explanation::new(fault.meaning, fault.advice(Port::Client))
+        }
+        _ if probes.iter().filter(|probe| probe.accepts_connections == Some(true)).count() > 1 => Explanation::new(
             "Several members accept connections and respond to none, as etcd does until it has reached a quorum. So they \
              probably cannot reach each other's peer port: because of a firewall, DNS, peer certificates or wrong peer URLs.",
             "Search their logs for \"peer\", and try `curl -v PEER-URL/version` between their hosts. Their \
              --listen-metrics-urls also work as --endpoints.",
         ),
-        _ if accepts(true) => (
+        _ if accepts(true) => Explanation::new(
             "The port accepts connections, so a process exists. etcd responds there only once it has reached a quorum of its \
              peers. Otherwise the process is frozen, still opens its data, or has no free file descriptors.",
             "Run `etcdctl doctor --endpoints=METRICS-URL` with its --listen-metrics-urls, or read its log.",
         ),
-        _ if accepts(false) => (
+        _ if accepts(false) => Explanation::new(
             "No TCP connection is accepted: the hosts are off, or a firewall drops the packets.",
             "Check --endpoints, and run the doctor on a member's host.",
         ),
-        _ => ("", "Check --endpoints and the TLS flags."),
+        _ => Explanation::new("", "Check --endpoints and the TLS flags."),
     }
 }
 
@@ -46,8 +48,8 @@ pub(super) fn unreachable(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Find
         return Vec::new();
     }
     let failures: Vec<String> = cluster.evidence.probes.iter().map(Probe::failure).collect();
-    let (meaning, advice) = if earlier.has(&["member-waiting"]) {
-        ("A process that waits serves no client.", "Read the finding member-waiting.")
+    let Explanation { meaning, advice } = if earlier.has(&["member-waiting"]) {
+        Explanation::new("A process that waits serves no client.", "Read the finding member-waiting.")
     } else {
         why_unreachable(cluster)
     };
@@ -73,33 +75,15 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let absent: Vec<_> = cluster.voters().filter(|member| !member.is_up()).collect();
     let is_unknown = |member: &&Member<'_>| member.state == State::Unknown && !member.is_waiting;
     let unknown: Vec<_> = absent.iter().copied().filter(is_unknown).collect();
-    let (up, needed) = (cluster.voters().count() - absent.len(), cluster.quorum());
+    let up = cluster.voters().count() - absent.len();
+    let needed = cluster.quorum();
     let fails = !cluster.has_leader() || cluster.responding().any(|member| member.read_error().is_some());
     if !fails && !unknown.is_empty() && up + unknown.len() >= needed {
         return Vec::new();
     }
     // The members that respond are in no quorum, so one would have to consist of the unknown members alone.
     if unknown.len() >= needed {
-        let absent = names(unknown.iter().copied());
-        let (reason, check) = match unknown.iter().find_map(|member| absence::obstacle(cluster, member)) {
-            Some((meaning, check)) => (format!("They cannot connect to {absent}. {meaning}"), check),
-            None => (
-                format!(
-                    "There is no response from {absent}: either they are down, or this host is cut off from them.{}",
-                    unknown
-                        .iter()
-                        .find_map(|member| absence::reason(cluster, member))
-                        .unwrap_or_default()
-                ),
-                "Check whether their hosts run. If they do, run `etcdctl doctor` on one, and check the network between the hosts.",
-            ),
-        };
-        let evidence = format!("The members that respond have no quorum. {reason}");
-        let advice = format!(
-            "{check} Recover nothing while they may be running: that would create a second cluster. If they are lost for good, \
-             stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
-        );
-        return vec![finding("quorum-unreachable", Severity::Critical, None, &evidence, &advice)];
+        return vec![quorum_unreachable(cluster, &unknown)];
     }
     let is_never_started = absent.iter().all(|member| member.state == State::NeverStarted);
     let (evidence, advice) = if up < needed {
@@ -135,8 +119,33 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     vec![finding("quorum-lost", Severity::Critical, None, &evidence, advice)]
 }
 
+/// The voters whose state is `unknown` may have a quorum of their own.
+fn quorum_unreachable(cluster: &Cluster<'_>, unknown: &[&Member<'_>]) -> Finding {
+    let absent = names(unknown.iter().copied());
+    let (reason, check) = match unknown.iter().find_map(|member| absence::obstacle(cluster, member)) {
+        Some(why) => (format!("They cannot connect to {absent}. {}", why.meaning), why.advice),
+        None => (
+            format!(
+                "There is no response from {absent}: either they are down, or this host is cut off from them.{}",
+                unknown
+                    .iter()
+                    .find_map(|member| absence::reason(cluster, member))
+                    .unwrap_or_default()
+            ),
+            "Check whether their hosts run. If they do, run `etcdctl doctor` on one, and check the network between the hosts.",
+        ),
+    };
+    let evidence = format!("The members that respond have no quorum. {reason}");
+    let advice = format!(
+        "{check} Recover nothing while they may be running: that would create a second cluster. If they are lost for good, \
+         stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
+    );
+    finding("quorum-unreachable", Severity::Critical, None, &evidence, &advice)
+}
+
 fn provokes_elections(member: &Member<'_>) -> Option<String> {
-    let (name, timeout) = (&member.name, member.election_timeout());
+    let name = &member.name;
+    let timeout = member.election_timeout();
     if timeout < SHORT_ELECTION_TIMEOUT_SECONDS {
         return Some(format!(" The --election-timeout of {name} is only {}.", time(timeout)));
     }
@@ -176,7 +185,8 @@ pub(super) fn elections(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     }
     // etcd only counts them since it started, beginning with the first leader.
     let frequent = cluster.responding().filter(|member| member.report().is_none()).find_map(|member| {
-        let (changes, uptime) = (member.last("etcd_server_leader_changes_seen_total")? - 1.0, cluster.uptime(member)?);
+        let changes = member.last("etcd_server_leader_changes_seen_total")? - 1.0;
+        let uptime = cluster.uptime(member)?;
         let evidence = format!(
             "{} saw {changes} leader changes in its uptime of {}.{settings}",
             member.name,
@@ -192,7 +202,10 @@ pub(super) fn foreign_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Find
         let is_foreign = |id: &&str| cluster.member(id).is_none() || probe.other_cluster(cluster.evidence).is_some();
         let is_stray = |id: &str| cluster.member(id).is_some_and(|member| member.state == State::Stray);
         let is_reported = probe.advertised_by.as_deref().into_iter().chain(probe.member_id()).any(is_stray);
-        let id = probe.member_id().filter(is_foreign).filter(|_| !is_reported)?;
+        if is_reported {
+            return None;
+        }
+        let id = probe.member_id().filter(is_foreign)?;
         let evidence = format!("{} is served by {id}, which is not a member of this cluster.", probe.endpoint);
         let advice = "Find out which cluster your clients mean: compare `etcdctl member list` at each endpoint.";
         Some(finding("foreign-endpoint", Severity::Warning, None, &evidence, advice))

@@ -32,10 +32,26 @@ pub(crate) use findings::Findings;
 pub(crate) use fitness::zone_summary;
 pub(crate) use proof::{Gap, missing_proof};
 
-/// A fixed size would pass on a network with jumbo frames.
+/// On a network with jumbo frames, a ping of a fixed size could pass although full packets are lost. So the advice
+/// derives the size from the MTU.
 const LARGE_PING: &str = "`ping -M do -s SIZE HOST`, with the MTU from `ip link` less 28 as SIZE";
 
 type Rule = fn(&Cluster<'_>, &Findings) -> Vec<Finding>;
+
+/// What an observation means, and what the operator should do about it.
+struct Explanation {
+    meaning: String,
+    advice: &'static str,
+}
+
+impl Explanation {
+    fn new(meaning: impl Into<String>, advice: &'static str) -> Explanation {
+        Explanation {
+            meaning: meaning.into(),
+            advice,
+        }
+    }
+}
 
 /// A rule sees the findings of those before it, which can be its causes. A condition that is a cause only in some
 /// situations has a second rule for those, further up. Past events and lasting risks come last.
@@ -115,7 +131,8 @@ pub(crate) fn run(cluster: &Cluster<'_>) -> Findings {
     let mut findings = Findings::default();
     for rule in RULES {
         let mut found = rule(cluster, &findings);
-        // Heavy load is a finding only as the cause of another.
+        // A busy cluster that works is healthy. So heavy load is reported here only if it explains the first finding,
+        // and then comes before it. The rule runs again, because its advice depends on the earlier findings.
         if findings.is_empty()
             && let Some(load) = found.first().and_then(|first| load::cause(cluster, first))
         {
@@ -170,7 +187,7 @@ pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
         .map(|(gap, members)| format!("{}: {gap}", names(members)))
         .collect();
     let is_stored = crate::plan_hashes(cluster.evidence).is_ok_and(|plan| plan.is_some_and(|it| it.scanned_bytes == 0));
-    if let Some(hash) = cluster.evidence.hashes.first().filter(|_| is_stored) {
+    if is_stored && let Some(hash) = cluster.evidence.hashes.first() {
         lines.push(format!("The hash of writes after revision {}, the last compaction.", hash.revision));
     }
     if cluster.evidence.members.is_empty() && !cluster.members.is_empty() {
@@ -184,7 +201,9 @@ pub(crate) fn unchecked(cluster: &Cluster<'_>) -> Vec<String> {
         .probes
         .iter()
         .filter(|probe| probe.member_id().is_none() && probe.advertised_by.is_none());
-    lines.extend(failed.filter(|_| !cluster.members.is_empty()).map(crate::Probe::failure));
+    if !cluster.members.is_empty() {
+        lines.extend(failed.map(crate::Probe::failure));
+    }
     let intermediaries = cluster.evidence.probes.iter().filter(|probe| probe.is_intermediary());
     lines.extend(intermediaries.map(|probe| {
         format!(

@@ -6,7 +6,8 @@ use crate::{Finding, PeerAccess, Severity};
 
 const RISK: &str = "The peer port checks no user or role, and gives full access to the data.";
 
-/// The peer ports must accept a member's certificate, so it shows nothing about those of clients.
+/// An operator may run the doctor with a member's own certificate. The peer ports must accept that one, so it shows
+/// nothing about those of clients.
 fn has_member_certificate(cluster: &Cluster<'_>) -> bool {
     cluster.evidence.peer_ports.iter().any(|port| port.serves_our_certificate)
 }
@@ -26,7 +27,11 @@ pub(super) fn exposed(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             .iter()
             .filter(|member| member.peer_access.contains(&access))
             .collect();
-        let only = Some(*members.first()?).filter(|_| members.len() == 1);
+        let only = match members[..] {
+            [] => return None,
+            [only] => Some(only),
+            _ => None,
+        };
         let evidence = format!("The peer port of {} {what}", names(members));
         Some(finding(id, severity, only, &evidence, advice))
     };
@@ -53,9 +58,11 @@ pub(super) fn exposed(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         "If you rely on users and roles, allow only the members' hosts to reach that port, or give the members a CA \
          of their own. Follow the runbook \"The peer port accepts clients\".",
     );
-    open.into_iter()
-        .chain(accepts.filter(|_| !has_member_certificate(cluster)))
-        .collect()
+    let mut found = Vec::from_iter(open);
+    if !has_member_certificate(cluster) {
+        found.extend(accepts);
+    }
+    found
 }
 
 /// Why it is unknown whether a member's peer port accepts clients.

@@ -1,7 +1,7 @@
 //! What keeps a cluster without a known problem from being called healthy.
 
 use super::connections::{Port, fault, is_local};
-use super::{Findings, finding, names};
+use super::{Explanation, Findings, finding, names};
 use crate::cluster::{Cluster, Member, State};
 use crate::servers::has_uncompared_endpoints;
 use crate::{Finding, Probe, Severity};
@@ -57,33 +57,40 @@ fn about(
         .iter()
         .filter(|member| missing_proof(cluster, member).contains(&gap))
         .collect();
-    let member = Some(*members.first()?).filter(|_| members.len() == 1);
+    let member = match members[..] {
+        [] => return None,
+        [only] => Some(only),
+        _ => None,
+    };
     Some(finding(id, Severity::Warning, member, &describe(&members), advice))
 }
 
 /// What is wrong with the client URL of a member that the others hear, and what to check.
-fn why_unreached(member: &Member<'_>) -> Option<(&'static str, &'static str)> {
-    let info = member.info.filter(|_| member.state == State::Heard)?;
+fn why_unreached(member: &Member<'_>) -> Option<Explanation> {
+    if member.state != State::Heard {
+        return None;
+    }
+    let info = member.info?;
     if info.client_urls.iter().all(|url| is_local(url)) && !info.peer_urls.iter().any(|url| is_local(url)) {
-        return Some((
+        return Some(Explanation::new(
             "The advertised client URL is a loopback or wildcard address, which leads clients to their own host.",
             "If clients on other hosts sync their endpoints, correct --advertise-client-urls.",
         ));
     }
     if member.accepts_connections == Some(false) {
-        return Some((
+        return Some(Explanation::new(
             "The client port accepts no connection: a firewall drops the packets, or the advertised address is wrong.",
             "Check the firewalls for the client port, and --advertise-client-urls.",
         ));
     }
     let fault = fault(member.errors.iter().map(String::as_str))?;
     if fault.is_refusal() {
-        return Some((
+        return Some(Explanation::new(
             "The process runs, so it listens for clients at another address, or a firewall rejects them.",
             "Compare its --listen-client-urls with its --advertise-client-urls.",
         ));
     }
-    Some((fault.meaning, fault.advice(Port::Client)))
+    Some(Explanation::new(fault.meaning, fault.advice(Port::Client)))
 }
 
 pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
@@ -100,7 +107,7 @@ pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         if !heard.is_empty() {
             text += &format!(" Other members are in contact with {heard}, but clients may not be.");
         }
-        if let Some((meaning, _)) = why {
+        if let Some(Explanation { meaning, .. }) = &why {
             text += &format!(" {meaning}");
         }
         for probe in cluster.evidence.probes.iter().filter(|probe| probe.is_intermediary()) {
@@ -110,7 +117,8 @@ pub(super) fn unreached(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     };
     let advice = format!(
         "{} To examine it, run the doctor on its host, or add a client or metrics URL that reaches it to --endpoints.",
-        why.map_or("If it responds on no host, check its log and its firewall.", |(_, check)| check)
+        why.as_ref()
+            .map_or("If it responds on no host, check its log and its firewall.", |why| why.advice)
     );
     Vec::from_iter(about(cluster, Gap::Everything, "member-unknown", describe, &advice))
 }
@@ -122,30 +130,27 @@ pub(super) fn unverified(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         error => format!(" ({error})"),
     };
     let no_hash = format!("{ROOT} At a quiet time, `etcdctl endpoint hashkv --cluster -w table` also compares them.");
+    let describe = |gap: Gap, before: &str, after: &str, advice: &str| {
+        let text = |members: &[&Member<'_>]| format!("{before} {}{after}.", names(members.iter().copied()));
+        about(cluster, gap, "not-verified", text, advice)
+    };
     let gaps = [
-        (Gap::Reads, "No linearizable read was tested at", "", ROOT),
-        (Gap::Hash, "No hash was compared for", &*reason, &*no_hash),
-        (
+        describe(Gap::Reads, "No linearizable read was tested at", "", ROOT),
+        describe(Gap::Hash, "No hash was compared for", &reason, &no_hash),
+        describe(
             Gap::Requests,
             "No metrics show whether clients' requests succeed at",
             "",
             "Add each member's --listen-metrics-urls or --listen-client-http-urls to --endpoints.",
         ),
-        (
+        describe(
             Gap::OneServer,
             "Several endpoints respond as",
             ", and no metrics show that they lead to one server",
             "Run the doctor again. If this remains, check that those endpoints are one server, and pass only one.",
         ),
     ];
-    let describe = |(gap, before, after, advice): (Gap, &str, &str, &str)| {
-        let text = |members: &[&Member<'_>]| format!("{before} {}{after}.", names(members.iter().copied()));
-        about(cluster, gap, "not-verified", text, advice)
-    };
     let is_unlisted = cluster.evidence.members.is_empty() && !cluster.members.is_empty();
     let unlisted = finding("not-verified", Severity::Warning, None, "No member returned the member list.", ROOT);
-    gaps.into_iter()
-        .filter_map(describe)
-        .chain(is_unlisted.then_some(unlisted))
-        .collect()
+    gaps.into_iter().flatten().chain(is_unlisted.then_some(unlisted)).collect()
 }

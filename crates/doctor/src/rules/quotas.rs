@@ -14,6 +14,13 @@ const NEARLY_FULL: f64 = 0.8;
 const MAX_FINDINGS: usize = 5;
 const LOADED: &str = "quorate_prefix_quotas";
 
+/// A limit that is nearly reached.
+struct FullLimit {
+    only_warns: bool,
+    used_share: f64,
+    evidence: String,
+}
+
 pub(super) fn nearly_full(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let has_quotas = |member: &&Member<'_>| member.last(LOADED).is_some_and(|count| count > 0.0);
     let Some(scrape) = cluster.responding().find(has_quotas).and_then(|member| member.scrapes().last()) else {
@@ -35,32 +42,40 @@ pub(super) fn nearly_full(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
                 .copied()
                 .unwrap_or(0.0);
             let label = labels.strip_prefix("{prefix=\"").and_then(|rest| rest.strip_suffix("\"}"));
-            let Some(label) = label.filter(|_| used / limit >= NEARLY_FULL) else {
+            let Some(label) = label else { continue };
+            let used_share = used / limit;
+            if used_share.is_nan() || used_share < NEARLY_FULL {
                 continue;
-            };
+            }
             let accepted = format!("quorate_prefix_quota_exceeded_total{{action=\"accepted\",prefix=\"{label}\"}}");
             let only_warns = scrape.series.contains_key(&accepted);
             let evidence = format!(
                 "{} uses {:.0}% of its quota ({} of {}{suffix}){}.",
                 String::from_utf8_lossy(&parse_escaped(label)),
-                used / limit * 100.0,
+                used_share * 100.0,
                 text(used),
                 text(limit),
                 if only_warns { ", which only warns" } else { "" }
             );
-            full.push((only_warns, used / limit, evidence));
+            full.push(FullLimit {
+                only_warns,
+                used_share,
+                evidence,
+            });
         }
     }
-    full.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.total_cmp(&a.1)));
+    full.sort_by(|a, b| a.only_warns.cmp(&b.only_warns).then(b.used_share.total_cmp(&a.used_share)));
     let omitted = full.len().saturating_sub(MAX_FINDINGS);
     full.truncate(MAX_FINDINGS);
-    if let Some((.., evidence)) = full.last_mut().filter(|_| omitted > 0) {
-        *evidence += &format!(" Further limits at 80% or more: {omitted}.");
+    if omitted > 0
+        && let Some(last) = full.last_mut()
+    {
+        last.evidence += &format!(" Further limits at 80% or more: {omitted}.");
     }
     let advice = "Find the writer with `etcdctl top --by=address --prefix=PREFIX`. Then delete keys, or raise the limit \
                   with `etcdctl quota set`. `etcdctl quota list` shows all quotas.";
     full.iter()
-        .map(|(.., evidence)| finding("prefix-quota", Severity::Warning, None, evidence, advice))
+        .map(|limit| finding("prefix-quota", Severity::Warning, None, &limit.evidence, advice))
         .collect()
 }
 
@@ -90,7 +105,10 @@ pub(super) fn not_enforced(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> 
 
 pub(super) fn covering_kubernetes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     const OWN_KEYS: &str = "/registry/masterleases/";
-    let scrapes = cluster.responding().filter_map(|member| member.scrapes().last());
+    if !cluster.evidence.probes.iter().any(|probe| probe.is_kubernetes) {
+        return Vec::new();
+    }
+    let mut scrapes = cluster.responding().filter_map(|member| member.scrapes().last());
     let enforced = |scrape: &'_ Scrape| {
         let limits = scrape
             .each("quorate_prefix_quota_limit_bytes")
@@ -105,7 +123,6 @@ pub(super) fn covering_kubernetes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Fi
             .find(|prefix| OWN_KEYS.starts_with(prefix) && !only_warns(prefix))
             .map(str::to_owned)
     };
-    let is_kubernetes = cluster.evidence.probes.iter().any(|probe| probe.is_kubernetes);
     let describe = |prefix: String| {
         let evidence = format!(
             "The quota on {prefix} covers {OWN_KEYS}. Once it is full, an API server that restarts drops out of the kubernetes Service."
@@ -113,5 +130,5 @@ pub(super) fn covering_kubernetes(cluster: &Cluster<'_>, _: &Findings) -> Vec<Fi
         let advice = "Set quotas on single resources, such as /registry/events/, and then use `etcdctl quota remove` on this one.";
         finding("quota-covers-kubernetes", Severity::Warning, None, &evidence, advice)
     };
-    Vec::from_iter(scrapes.filter(|_| is_kubernetes).find_map(enforced).map(describe))
+    Vec::from_iter(scrapes.find_map(enforced).map(describe))
 }

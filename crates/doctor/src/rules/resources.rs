@@ -1,14 +1,15 @@
 //! What a member's process can run out of, and the restarts that follow.
 
-use super::{Findings, absence, finding, warning};
+use super::{Explanation, Findings, absence, finding, warning};
 use crate::cluster::{Cluster, Member};
 use crate::render::{size, time};
 use crate::{Finding, Severity};
 
 /// The next WAL segment takes 64 MB, and one more is preallocated.
 const CRITICAL_FREE_BYTES: f64 = 128e6;
-/// Less free space is a warning: this share of the file system, but at most this many bytes.
-const LOW_FREE: (f64, f64) = (0.1, 2e9);
+/// Less free space is a warning: this share of the file system, but at most [`LOW_FREE_BYTES`].
+const LOW_FREE_SHARE: f64 = 0.1;
+const LOW_FREE_BYTES: f64 = 2e9;
 const FORECAST_SECONDS: f64 = 4.0 * 3600.0;
 const SHORT_FORECAST_SECONDS: f64 = 1800.0;
 const NEARLY_USED: f64 = 0.8;
@@ -24,13 +25,16 @@ const WHY_IT_ENDED: &str =
 pub(super) fn disk_space(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let check = |member: &Member<'_>, dir: &str| {
         let value = |name: &str| member.last(&format!("quorate_disk_{name} dir={dir}"));
-        let (free, total) = (value("available_bytes")?, value("size_bytes").filter(|total| *total > 0.0)?);
+        let free = value("available_bytes")?;
+        let total = value("size_bytes").filter(|total| *total > 0.0)?;
         // New members grow quickly until they purge their WAL, so only a short forecast counts while most is free.
         let left = value("fill_bytes_per_second").filter(|rate| *rate > 0.0).map(|rate| free / rate);
         let left = left.filter(|left| free < total / 2.0 || *left < SHORT_FORECAST_SECONDS);
         let severity = if free < CRITICAL_FREE_BYTES {
             Severity::Critical
-        } else if free < (LOW_FREE.0 * total).min(LOW_FREE.1) || left.is_some_and(|left| left < FORECAST_SECONDS) {
+        } else if free < (LOW_FREE_SHARE * total).min(LOW_FREE_BYTES)
+            || left.is_some_and(|left| left < FORECAST_SECONDS)
+        {
             Severity::Warning
         } else {
             return None;
@@ -58,7 +62,8 @@ pub(super) fn disk_space(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 
 pub(super) fn descriptors(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
-        let (used, limit) = (member.last("process_open_fds")?, member.last("process_max_fds")?);
+        let used = member.last("process_open_fds")?;
+        let limit = member.last("process_max_fds")?;
         let for_clients = (limit - RESERVED_FILES).max(1.0);
         let evidence =
             format!("It uses {used} of {limit} file descriptors, and accepts no client beyond about {for_clients}.");
@@ -83,17 +88,19 @@ pub(super) fn memory(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 }
 
 /// What is known of the reason for a member's last exit, and the advice.
-fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static str) {
+fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> Explanation {
     let limit = member.last("quorate_memory_limit_bytes").filter(|limit| *limit > 0.0);
     let limit = limit
         .map(|bytes| format!(" Its memory limit is {}.", size(bytes)))
         .unwrap_or_default();
     match member.last("quorate_memory_oom_kills") {
-        Some(kills) if kills > 0.0 && !limit.is_empty() && member.last("quorate_unclean_start") > Some(0.0) => (
-            format!(" The kernel has killed {kills} processes in its cgroup for lack of memory.{limit}"),
-            "Raise the limit: resources.limits.memory, or MemoryMax. Look for large reads with `etcdctl top`.",
-        ),
-        _ if member.last("quorate_unclean_start") > Some(0.0) => (
+        Some(kills) if kills > 0.0 && !limit.is_empty() && member.last("quorate_unclean_start") > Some(0.0) => {
+            Explanation::new(
+                format!(" The kernel has killed {kills} processes in its cgroup for lack of memory.{limit}"),
+                "Raise the limit: resources.limits.memory, or MemoryMax. Look for large reads with `etcdctl top`.",
+            )
+        }
+        _ if member.last("quorate_unclean_start") > Some(0.0) => Explanation::new(
             format!(
                 " It was killed, as for lack of memory or by a liveness probe, or it crashed, or its host lost power.{limit}"
             ),
@@ -102,9 +109,9 @@ fn why_it_ended(cluster: &Cluster<'_>, member: &Member<'_>) -> (String, &'static
         _ if member.is_quorate() => {
             let stopped =
                 " Its last run ended in order, so something stops it, such as a liveness probe or a supervisor.";
-            (absence::failed_start(cluster, member).unwrap_or(stopped.to_owned()), WHY_IT_ENDED)
+            Explanation::new(absence::failed_start(cluster, member).unwrap_or(stopped.to_owned()), WHY_IT_ENDED)
         }
-        _ => (String::new(), WHY_IT_ENDED),
+        _ => Explanation::new(String::new(), WHY_IT_ENDED),
     }
 }
 
@@ -120,7 +127,8 @@ pub(super) fn restarts(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         };
         let witnessed = cluster.responding().find_map(|other| {
             let watched = cluster.uptime(other).filter(|watched| *watched > uptime)?;
-            // What both lost during this run was the network.
+            // Both sides count a network fault, but only the witness counts a restart. So the losses that this member
+            // has counted too are subtracted.
             let ends = lost(other, member) - lost(member, other);
             let evidence = format!(
                 "{started}, and {} lost contact with it {ends} times in {}, so it keeps restarting.",
@@ -129,8 +137,8 @@ pub(super) fn restarts(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             );
             (ends > MAX_RESTARTS + watched / 86_400.0).then_some(evidence)
         });
-        let (reason, advice) = why_it_ended(cluster, member);
-        Some(warning("member-restarting", member, &(witnessed? + &reason), advice))
+        let Explanation { meaning, advice } = why_it_ended(cluster, member);
+        Some(warning("member-restarting", member, &(witnessed? + &meaning), advice))
     };
     cluster.responding().filter_map(describe).collect()
 }
@@ -144,9 +152,9 @@ pub(super) fn several_crashes(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<
 pub(super) fn unclean_stop(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let uptime = cluster.uptime(member).filter(|uptime| *uptime < RECENT_SECONDS)?;
-        let (reason, advice) = why_it_ended(cluster, member);
+        let Explanation { meaning, advice } = why_it_ended(cluster, member);
         let evidence = format!(
-            "It started {} ago, without a record of a clean stop.{reason}",
+            "It started {} ago, without a record of a clean stop.{meaning}",
             time(uptime.max(1.0))
         );
         (member.last("quorate_unclean_start")? > 0.0).then(|| warning("unclean-stop", member, &evidence, advice))

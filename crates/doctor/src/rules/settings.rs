@@ -13,12 +13,24 @@ use crate::render::time;
 use crate::{Finding, Probe, Severity};
 
 const DAY_SECONDS: f64 = 86_400.0;
-/// The time left at which a certificate is a finding: this share of its lifetime, but at most this many seconds. Issuers
-/// such as cert-manager renew with a third left. The warning matches the alert `EtcdCertificateExpiring`.
-const WARNING: (f64, f64) = (0.25, 21.0 * DAY_SECONDS);
-const CRITICAL: (f64, f64) = (0.1, 3.0 * DAY_SECONDS);
+/// Issuers such as cert-manager renew with a third of the lifetime left, so the warning comes later than that. It
+/// matches the alert `EtcdCertificateExpiring`.
+const WARNING: TimeLeft = TimeLeft {
+    share: 0.25,
+    max_seconds: 21.0 * DAY_SECONDS,
+};
+const CRITICAL: TimeLeft = TimeLeft {
+    share: 0.1,
+    max_seconds: 3.0 * DAY_SECONDS,
+};
 /// Longer than an operator takes to correct a command's flags.
 const LASTING_REJECTION_SECONDS: f64 = 180.0;
+
+/// The time left at which a certificate is a finding: a share of its lifetime, up to a maximum.
+struct TimeLeft {
+    share: f64,
+    max_seconds: f64,
+}
 
 struct Certificate<'e> {
     flag: &'e str,
@@ -47,7 +59,10 @@ impl<'e> Certificate<'e> {
     }
 
     fn severity(&self, left: f64) -> Severity {
-        let limit = |(share, max): (f64, f64)| self.start.map_or(max, |start| max.min(share * (self.expiry - start)));
+        let limit = |threshold: TimeLeft| match self.start {
+            Some(start) => threshold.max_seconds.min(threshold.share * (self.expiry - start)),
+            None => threshold.max_seconds,
+        };
         if left <= 0.0 || left < limit(CRITICAL) {
             Severity::Critical
         } else if left < limit(WARNING) {
@@ -63,7 +78,8 @@ fn certificates(cluster: &Cluster<'_>, expired: bool) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         let urgency = |it: &Certificate<'_>| (it.severity(left(it)), -it.expiry as i64);
         let certificate = Certificate::all_of(member).into_iter().max_by_key(urgency)?;
-        let (left, flag) = (left(&certificate), certificate.flag);
+        let left = left(&certificate);
+        let flag = certificate.flag;
         let severity = certificate.severity(left);
         if severity == Severity::Healthy || expired != (left <= 0.0) {
             return None;
@@ -101,89 +117,109 @@ const REJECTION_REASONS: [(&str, &str); 3] = [
 ];
 
 pub(super) fn rejected_certificates(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    let describe = |member: &Member<'_>, (listener, id): (&str, &'static str)| {
-        let series = |name: &str| format!("quorate_rejected_certificates_{name} listener={listener}");
-        let when = match (member.last(&series("streak_seconds"))?, member.change(&series("total"))) {
-            (streak, _) if streak >= LASTING_REJECTION_SECONDS => format!("for {}", time(streak)),
-            (_, Some(count)) if count >= MIN_REJECTIONS => format!("{count} times just now"),
-            _ => {
-                let is_lasting =
-                    |it: &&Failure| it.error.contains("certificate") && super::errors::recurs(it, u64::MAX);
-                let failure = member.rejected_handshakes(listener).find(is_lasting)?;
-                format!("{} times in {}", failure.count, time(failure.first_age_ms as f64 / 1e3))
-            }
-        };
-        let weight = |reason: &str| {
-            let selector = format!("{} reason={reason}", series("total"));
-            (member.change(&selector).unwrap_or(0.0), member.last(&selector).unwrap_or(0.0))
-        };
-        let (mut cause, mut most) = ("of a certificate", weight("other"));
-        for (reason, text) in REJECTION_REASONS {
-            if weight(reason) > most {
-                (cause, most) = (text, weight(reason));
-            }
-        }
-        // The side that checks a server's certificate knows more than the alert that it sends.
-        let dialled = cluster.responding().filter(|_| listener == "peer").find_map(|other| {
-            let error = other.dial_error(member).filter(|error| error.contains("certificate"))?;
-            Some(format!(" {} reports: {error}.", other.name))
-        });
-        if dialled.is_none() && member.rejects_only_doctor(listener) {
-            return None;
-        }
-        let rejected = member.rejected_handshake(listener);
-        let last = rejected.map(|it| format!(" The last{}: {}.", super::clients::origin("", &it.address), it.error));
-        let found = fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref()));
-        let evidence = format!(
-            "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}{}",
-            last.unwrap_or_default(),
-            dialled.as_deref().unwrap_or_default(),
-            found
-                .and_then(|it| it.meaning.split_once(": "))
-                .map(|(_, why)| format!(" So {why}"))
-                .unwrap_or_default()
+    let mut found = Vec::new();
+    for (listener, id) in [("peer", "peer-certificates-rejected"), ("client", "client-certificates-rejected")] {
+        found.extend(
+            cluster
+                .responding()
+                .filter_map(|member| rejections_at(cluster, member, listener, id)),
         );
-        let port = if listener == "peer" { Port::Peer } else { Port::Client };
-        let advice = match found {
-            // Only the client knows what it disliked.
-            _ if port == Port::Client
-                && rejected.is_some_and(|it| it.error == "remote error: tls: bad certificate") =>
-            {
-                "That client rejects the member's certificate: check that --cert-file has the name to which the client \
-                 connects, and that the client trusts its CA."
-            }
-            Some(fault) => fault.advice(port),
-            None => {
-                "Search its log for \"rejected connection\", which names the address and the reason. With kubeadm, run \
-                 `kubeadm certs check-expiration` on that host."
-            }
-        };
-        Some(finding(id, Severity::Warning, Some(member), &evidence, advice))
-    };
-    let kinds = [("peer", "peer-certificates-rejected"), ("client", "client-certificates-rejected")];
-    kinds
-        .into_iter()
-        .flat_map(|kind| cluster.responding().filter_map(move |member| describe(member, kind)))
-        .collect()
+    }
+    found
 }
 
-/// If members differ in a value: the first member with the rarest value, and a list of the members by value.
-fn outlier<'c, 'e>(
-    cluster: &'c Cluster<'e>,
-    value: impl Fn(&Member<'e>) -> Option<String>,
-) -> Option<(&'c Member<'e>, String)> {
+/// The finding `id`, if this listener of a member keeps rejecting certificates.
+fn rejections_at(cluster: &Cluster<'_>, member: &Member<'_>, listener: &str, id: &'static str) -> Option<Finding> {
+    let series = |name: &str| format!("quorate_rejected_certificates_{name} listener={listener}");
+    let when = match (member.last(&series("streak_seconds"))?, member.change(&series("total"))) {
+        (streak, _) if streak >= LASTING_REJECTION_SECONDS => format!("for {}", time(streak)),
+        (_, Some(count)) if count >= MIN_REJECTIONS => format!("{count} times just now"),
+        _ => {
+            let is_lasting = |it: &&Failure| it.error.contains("certificate") && super::errors::recurs(it, u64::MAX);
+            let failure = member.rejected_handshakes(listener).find(is_lasting)?;
+            format!("{} times in {}", failure.count, time(failure.first_age_ms as f64 / 1e3))
+        }
+    };
+    let weight = |reason: &str| {
+        let selector = format!("{} reason={reason}", series("total"));
+        (member.change(&selector).unwrap_or(0.0), member.last(&selector).unwrap_or(0.0))
+    };
+    let mut cause = "of a certificate";
+    let mut most = weight("other");
+    for (reason, text) in REJECTION_REASONS {
+        if weight(reason) > most {
+            cause = text;
+            most = weight(reason);
+        }
+    }
+    // The side that checks a server's certificate knows more than the alert that it sends.
+    let dialled = if listener == "peer" {
+        cluster.responding().find_map(|other| {
+            let error = other.dial_error(member).filter(|error| error.contains("certificate"))?;
+            Some(format!(" {} reports: {error}.", other.name))
+        })
+    } else {
+        None
+    };
+    if dialled.is_none() && member.rejects_only_doctor(listener) {
+        return None;
+    }
+    let rejected = member.rejected_handshake(listener);
+    let last = rejected.map(|it| format!(" The last{}: {}.", super::clients::origin("", &it.address), it.error));
+    let found = fault(rejected.map(|it| &*it.error).into_iter().chain(dialled.as_deref()));
+    let evidence = format!(
+        "TLS handshakes of {listener}s have failed {when}, because {cause}.{}{}{}",
+        last.unwrap_or_default(),
+        dialled.as_deref().unwrap_or_default(),
+        found
+            .and_then(|it| it.meaning.split_once(": "))
+            .map(|(_, why)| format!(" So {why}"))
+            .unwrap_or_default()
+    );
+    let port = if listener == "peer" { Port::Peer } else { Port::Client };
+    let advice = match found {
+        // Only the client knows what it disliked.
+        _ if port == Port::Client && rejected.is_some_and(|it| it.error == "remote error: tls: bad certificate") => {
+            "That client rejects the member's certificate: check that --cert-file has the name to which the client \
+             connects, and that the client trusts its CA."
+        }
+        Some(fault) => fault.advice(port),
+        None => {
+            "Search its log for \"rejected connection\", which names the address and the reason. With kubeadm, run \
+             `kubeadm certs check-expiration` on that host."
+        }
+    };
+    Some(finding(id, Severity::Warning, Some(member), &evidence, advice))
+}
+
+/// A value in which members differ.
+struct Outlier<'c, 'e> {
+    /// The first member with the rarest value.
+    member: &'c Member<'e>,
+    /// A list of the members by value.
+    values: String,
+}
+
+/// `None` unless the members differ in this value.
+fn outlier<'c, 'e>(cluster: &'c Cluster<'e>, value: impl Fn(&Member<'e>) -> Option<String>) -> Option<Outlier<'c, 'e>> {
     let mut groups = BTreeMap::<String, Vec<&Member<'e>>>::new();
     for member in cluster.responding() {
         if let Some(value) = value(member) {
             groups.entry(value).or_default().push(member);
         }
     }
-    let rarest = groups.values().min_by_key(|members| members.len()).filter(|_| groups.len() > 1)?[0];
+    if groups.len() < 2 {
+        return None;
+    }
+    let rarest = groups.values().min_by_key(|members| members.len())?[0];
     let values: Vec<String> = groups
         .iter()
         .map(|(value, members)| format!("{value} on {}", names(members.iter().copied())))
         .collect();
-    Some((rarest, values.join("; ")))
+    Some(Outlier {
+        member: rarest,
+        values: values.join("; "),
+    })
 }
 
 pub(super) fn unequal_flags(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
@@ -199,8 +235,8 @@ pub(super) fn unequal_flags(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
         )
     });
     let quota = outlier(cluster, |member| member.last(QUOTA_BYTES).map(|bytes| bytes.max(0.0).to_string()));
-    let describe = |(name, outlier): (&str, Option<(&Member<'_>, String)>)| {
-        let (member, values) = outlier?;
+    let describe = |name: &str, outlier: Option<Outlier<'_, '_>>| {
+        let Outlier { member, values } = outlier?;
         let advice = "Give all members the same value. Restart one at a time, and run `etcdctl doctor` in between.";
         Some(finding(
             "unequal-flags",
@@ -213,7 +249,7 @@ pub(super) fn unequal_flags(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     flags
         .into_iter()
         .chain([("quota-backend-bytes", quota)])
-        .filter_map(describe)
+        .filter_map(|(name, outlier)| describe(name, outlier))
         .collect()
 }
 
@@ -230,7 +266,7 @@ pub(super) fn unequal_versions(cluster: &Cluster<'_>, _: &Findings) -> Vec<Findi
         ))
     };
     let advice = "Finish or roll back the upgrade. The column VERSION shows its progress.";
-    let describe = |(member, values)| {
+    let describe = |Outlier { member, values }: Outlier<'_, '_>| {
         finding(
             "unequal-versions",
             Severity::Warning,

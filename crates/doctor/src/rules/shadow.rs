@@ -16,7 +16,8 @@ fn comparisons(shadow: &Member<'_>, result: &str) -> u64 {
 
 /// A shadow that has skipped a revision may fail to compact, and then has no hash to compare.
 fn has_older_revision(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Option<bool> {
-    let ((leader, _), (_, own)) = (cluster.leader()?.window()?, shadow.window()?);
+    let (leader, _) = cluster.leader()?.window()?;
+    let (_, own) = shadow.window()?;
     let is_current = own.sum(APPLIED)? >= leader.sum(COMMITTED)?;
     let stands_still = shadow.change(APPLIED)? == 0.0 && cluster.leader()?.change(COMMITTED)? == 0.0;
     let is_older = |name| Some(own.sum(name)? < leader.sum(name)? && leader.sum(name)? > 0.0);

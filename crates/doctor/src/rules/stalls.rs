@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::host::{DISK_ADVICE, DISK_STAGES, FSYNC};
+use super::host::{DISK_ADVICE, DISK_STAGES, DiskStage, FSYNC};
 use super::{Findings, warning};
 use crate::cluster::{Cluster, Member};
 use crate::metrics::{APPLIED, COMMITTED, label};
@@ -17,20 +17,30 @@ const SLOW_DEFRAG_SECONDS: f64 = 5.0;
 /// As far back as a recorder reaches. etcd's histograms have no dates, so they count only in a member's first hour.
 const PAST_SECONDS: f64 = 3600.0;
 
-/// The kind of entry whose apply took longest, and a lower bound of that time.
-fn slowest_apply<'s>(last: &'s Scrape, since: Option<&Scrape>) -> Option<(&'s str, f64)> {
-    let kinds = BTreeSet::from_iter(
-        last.each("etcd_server_apply_duration_seconds_bucket")
-            .filter_map(|it| label(it.0, "op")),
-    );
-    let times = kinds.into_iter().filter(|op| !op.contains("Range") || *op == "DeleteRange");
-    let times = times.map(|op| (op, last.histogram(&format!("{APPLIES} op={op}"), since).exceeded()));
-    times
-        .max_by(|a, b| a.1.total_cmp(&b.1))
-        .filter(|(_, seconds)| *seconds >= SLOW_APPLY_SECONDS)
+struct SlowApply<'s> {
+    /// The kind of entry.
+    op: &'s str,
+    /// A lower bound of the time that it took.
+    seconds: f64,
 }
 
-fn apply_stall(member: &Member<'_>, (op, seconds): (&str, f64), when: &str) -> Finding {
+fn slowest_apply<'s>(last: &'s Scrape, since: Option<&Scrape>) -> Option<SlowApply<'s>> {
+    let kinds = BTreeSet::from_iter(
+        last.each("etcd_server_apply_duration_seconds_bucket")
+            .filter_map(|(labels, _)| label(labels, "op")),
+    );
+    let times = kinds.into_iter().filter(|op| !op.contains("Range") || *op == "DeleteRange");
+    let times = times.map(|op| SlowApply {
+        op,
+        seconds: last.histogram(&format!("{APPLIES} op={op}"), since).exceeded(),
+    });
+    times
+        .max_by(|a, b| a.seconds.total_cmp(&b.seconds))
+        .filter(|apply| apply.seconds >= SLOW_APPLY_SECONDS)
+}
+
+fn apply_stall(member: &Member<'_>, apply: SlowApply<'_>, when: &str) -> Finding {
+    let SlowApply { op, seconds } = apply;
     let (cause, advice) = match op {
         "LeaseRevoke" => (
             " A lease with very many keys has expired or was revoked.",
@@ -72,21 +82,33 @@ pub(super) fn applies(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     Vec::from_iter(cluster.responding().find_map(ended).or_else(|| lasts(cluster.leader()?)))
 }
 
+struct RecordedStall {
+    seconds: f64,
+    when: String,
+}
+
 /// The longest time of a stage that the recorder has, if it reaches `limit` seconds, and when that was.
-fn recorded(member: &Member<'_>, stage: &'static str, limit: f64) -> Option<(f64, String)> {
+fn recorded(member: &Member<'_>, stage: &'static str, limit: f64) -> Option<RecordedStall> {
     let (age, times) = member.stage(stage, u64::MAX).max_by_key(|(_, times)| times.max_us)?;
     let when = if age < 10.0 {
         "in the last 20 s".to_owned()
     } else {
         format!("{} ago", time(age))
     };
-    Some((times.max_us as f64 / 1e6, when)).filter(|(took, _)| *took >= limit)
+    let seconds = times.max_us as f64 / 1e6;
+    if seconds >= limit {
+        Some(RecordedStall { seconds, when })
+    } else {
+        None
+    }
 }
 
 fn of_quorate(member: &Member<'_>) -> Option<Finding> {
-    let longest =
-        |stage, limit| recorded(member, stage, limit).map(|(took, when)| format!("for {}, {when}", time(took)));
-    // A paused process also prolongs whatever it was waiting for.
+    let longest = |stage, limit| {
+        recorded(member, stage, limit).map(|stall| format!("for {}, {}", time(stall.seconds), stall.when))
+    };
+    // A paused process also prolongs whatever it was waiting for, which would look like a stall of the disk or the
+    // applier. So a pause is checked first.
     if let Some(stall) = longest("scheduling", 1.0) {
         let advice =
             "Look for a VM pause, swapping or a frozen container at that time, starting with `journalctl --since=-1h`.";
@@ -98,19 +120,21 @@ fn of_quorate(member: &Member<'_>) -> Option<Finding> {
         ));
     }
     let blocked =
-        |(stage, name, limit): &(&'static str, &str, f64)| Some(format!("{name} blocked {}.", longest(stage, *limit)?));
+        |disk: &DiskStage| Some(format!("{} blocked {}.", disk.name, longest(disk.stage, disk.stall_seconds)?));
     if let Some(evidence) = DISK_STAGES.iter().find_map(blocked) {
         return Some(warning("disk-stall", member, &evidence, DISK_ADVICE));
     }
-    let (took, when) = recorded(member, "apply", SLOW_APPLY_SECONDS)?;
-    let (op, seconds) = slowest_apply(member.scrapes().last()?, None)?;
+    let RecordedStall { seconds, when } = recorded(member, "apply", SLOW_APPLY_SECONDS)?;
+    let slowest = slowest_apply(member.scrapes().last()?, None)?;
     // The histogram covers the member's whole run, so its slowest entry may be an earlier one.
     let is_dated = member.report()?.uptime_ms as f64 / 1e3 < PAST_SECONDS;
-    Some(apply_stall(member, if is_dated { (op, seconds) } else { ("batch", took) }, &when))
+    let apply = if is_dated { slowest } else { SlowApply { op: "batch", seconds } };
+    Some(apply_stall(member, apply, &when))
 }
 
 fn of_etcd(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Finding> {
-    let (last, uptime) = (member.scrapes().last()?, cluster.uptime(member).filter(|it| *it < PAST_SECONDS)?);
+    let last = member.scrapes().last()?;
+    let uptime = cluster.uptime(member).filter(|it| *it < PAST_SECONDS)?;
     let when = format!("in the last {}", time(uptime));
     let longest = |name| Some(last.histogram(name, None).exceeded()).filter(|took| *took >= SLOW_APPLY_SECONDS);
     if let Some(took) = longest(FSYNC) {

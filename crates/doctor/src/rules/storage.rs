@@ -11,15 +11,19 @@ use crate::render::{count, size, time};
 use crate::{Finding, Severity, Status};
 
 /// Shares of the quota: for a forecast, a warning and a critical finding.
-const QUOTA_SHARES: (f64, f64, f64) = (0.5, 0.8, 0.95);
+const FORECAST_SHARE: f64 = 0.5;
+const WARNING_SHARE: f64 = 0.8;
+const CRITICAL_SHARE: f64 = 0.95;
 const FORECAST_SECONDS: f64 = 4.0 * 3600.0;
 /// Two of Kubernetes' compaction intervals, over which growth is not just uncompacted history.
 const SUSTAINED_SECONDS: f64 = 600.0;
 const MAX_UNCOMPACTED_REVISIONS: f64 = 50_000.0;
-/// Without a compaction for this long, none is running: under Kubernetes, and otherwise.
-const COMPACTION_SECONDS: (f64, f64) = (900.0, 7200.0);
+/// Without a compaction for this long, none is running.
+const COMPACTION_SECONDS: f64 = 7200.0;
+const KUBERNETES_COMPACTION_SECONDS: f64 = 900.0;
 /// The thresholds of the alerts `EtcdBackupBehind` and `EtcdBackupSnapshotOverdue`.
-const BACKUP_SECONDS: (f64, f64) = (60.0, 3600.0);
+const BACKUP_BEHIND_SECONDS: f64 = 60.0;
+const SNAPSHOT_OVERDUE_SECONDS: f64 = 3600.0;
 
 /// The statuses that list the current alarms. A member that is cut off may have missed their end.
 fn statuses<'e>(cluster: &Cluster<'e>) -> Vec<&'e Status> {
@@ -98,9 +102,11 @@ fn prefix_name(row: &SpaceRow) -> &str {
 
 /// The largest prefix, and the fastest-growing one if that is another.
 fn culprits(member: &Member<'_>) -> Option<String> {
-    let (first, last) = (space(member).first()?, space(member).last()?);
+    let first = space(member).first()?;
+    let last = space(member).last()?;
     let largest = last.rows.first()?;
-    let (live, history) = (size(largest.live_bytes as f64), size(largest.history_bytes as f64));
+    let live = size(largest.live_bytes as f64);
+    let history = size(largest.history_bytes as f64);
     let before: BTreeMap<&str, f64> = first.rows.iter().map(|row| (&*row.name, stored(row))).collect();
     let growth = |row: &SpaceRow| stored(row) - before.get(&*row.name).unwrap_or(&0.0);
     let fastest = last
@@ -118,8 +124,13 @@ fn culprits(member: &Member<'_>) -> Option<String> {
     ))
 }
 
-/// Bytes per second, and the seconds over which that was measured.
-fn growth(member: &Member<'_>) -> Option<(f64, f64)> {
+struct Growth {
+    bytes_per_second: f64,
+    /// The time over which that was measured.
+    measured_seconds: f64,
+}
+
+fn growth(member: &Member<'_>) -> Option<Growth> {
     let recorded = member
         .intervals(2 * SUSTAINED_SECONDS as u64)
         .last()
@@ -134,7 +145,10 @@ fn growth(member: &Member<'_>) -> Option<(f64, f64)> {
             member.window().map(|(first, last)| last.at_ms.saturating_sub(first.at_ms))? as f64 / 1e3,
         ),
     };
-    (bytes > 0.0 && seconds > 0.0).then(|| (bytes / seconds, seconds))
+    (bytes > 0.0 && seconds > 0.0).then(|| Growth {
+        bytes_per_second: bytes / seconds,
+        measured_seconds: seconds,
+    })
 }
 
 /// A compaction would discard the history that shows who is right, and `alarm disarm` also clears a CORRUPT alarm.
@@ -152,7 +166,7 @@ fn lacks_room_for_a_copy(member: &Member<'_>) -> bool {
 /// Whether writes may resume as they are.
 fn has_room(cluster: &Cluster<'_>, earlier: &Findings) -> bool {
     let is_below_quota = |member: &Member<'_>| match member.sizes() {
-        [Some(file), _, Some(quota)] => file < QUOTA_SHARES.1 * quota,
+        [Some(file), _, Some(quota)] => file < WARNING_SHARE * quota,
         _ => false,
     };
     let is_full_disk = |finding: &Finding| finding.id == "disk-nearly-full" && finding.severity == Severity::Critical;
@@ -256,18 +270,26 @@ pub(super) fn quota(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
         .responding()
         .max_by(|a, b| share(a).unwrap_or(0.0).total_cmp(&share(b).unwrap_or(0.0)));
     let Some(member) = fullest else { return Vec::new() };
-    let (share, [_, in_use, quota]) = (share(member).unwrap_or(0.0), member.sizes().map(Option::unwrap_or_default));
-    let forecast = growth(member).map(|(rate, measured)| ((quota - in_use).max(0.0) / rate, measured));
-    let is_filling = share >= QUOTA_SHARES.0
-        && forecast.is_some_and(|(left, measured)| left < FORECAST_SECONDS && measured >= SUSTAINED_SECONDS);
-    if !is_alarmed && !is_filling && share < QUOTA_SHARES.1 {
+    let share = share(member).unwrap_or(0.0);
+    let [_, in_use, quota] = member.sizes().map(Option::unwrap_or_default);
+    let growth = growth(member);
+    let seconds_left = |growth: &Growth| (quota - in_use).max(0.0) / growth.bytes_per_second;
+    let is_filling = share >= FORECAST_SHARE
+        && growth.as_ref().is_some_and(|growth| {
+            seconds_left(growth) < FORECAST_SECONDS && growth.measured_seconds >= SUSTAINED_SECONDS
+        });
+    if !is_alarmed && !is_filling && share < WARNING_SHARE {
         return Vec::new();
     }
-    let when = match forecast {
+    let when = match &growth {
         _ if is_alarmed => "A NOSPACE alarm is active, so the cluster rejects writes.".to_owned(),
         _ if share >= 1.0 => "The next write raises a NOSPACE alarm.".to_owned(),
-        Some((left, measured)) => {
-            format!("At the growth of the last {}, it is full in {}.", time(measured), time(left))
+        Some(growth) => {
+            format!(
+                "At the growth of the last {}, it is full in {}.",
+                time(growth.measured_seconds),
+                time(seconds_left(growth))
+            )
         }
         None if member.window().is_none() => "Its growth is unknown.".to_owned(),
         None => "It is not growing.".to_owned(),
@@ -292,7 +314,7 @@ pub(super) fn quota(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
         (evidence, how_to_shrink(cluster, earlier, member, is_alarmed))
     };
     let evidence = evidence + if is_alarmed { doubt(cluster) } else { "" };
-    let severity = if is_alarmed || share >= QUOTA_SHARES.2 {
+    let severity = if is_alarmed || share >= CRITICAL_SHARE {
         Severity::Critical
     } else {
         Severity::Warning
@@ -314,12 +336,13 @@ pub(super) fn no_compaction(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Fi
     };
     let is_kubernetes = cluster.evidence.probes.iter().any(|probe| probe.is_kubernetes);
     let limit = if is_kubernetes {
-        COMPACTION_SECONDS.0
+        KUBERNETES_COMPACTION_SECONDS
     } else {
-        COMPACTION_SECONDS.1
+        COMPACTION_SECONDS
     };
     let describe = |member: &Member<'_>| {
-        let (current, compacted) = (member.last(REVISION)?, member.last(COMPACT_REVISION)?.max(0.0));
+        let current = member.last(REVISION)?;
+        let compacted = member.last(COMPACT_REVISION)?.max(0.0);
         // The time of the last compaction is lost at a restart.
         let last = member.last(LAST_COMPACTION).filter(|last| *last > 0.0);
         let since = last.map_or(cluster.uptime(member), |last| Some(cluster.age(last)))?;
@@ -374,9 +397,15 @@ pub(super) fn defragmenting(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding>
     members.map(|member| warning("defragmenting", member, evidence, advice)).collect()
 }
 
-/// A target is healthy if any member can vouch for it.
+/// What one member reports about a backup target.
+struct BackupView<'c, 'e> {
+    member: &'c Member<'e>,
+    problem: Option<String>,
+}
+
+/// Several members can back up to the same target. It is healthy if any of them reports no problem.
 pub(super) fn backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
-    let mut targets = BTreeMap::<&str, Vec<(&Member<'_>, Option<String>)>>::new();
+    let mut targets = BTreeMap::<&str, Vec<BackupView<'_, '_>>>::new();
     for member in cluster.all() {
         let status = member.report().and_then(|report| report.backup.as_ref());
         let Some((labels, behind)) = member
@@ -389,16 +418,21 @@ pub(super) fn backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         let overdue = member.last("quorate_backup_snapshot_overdue_seconds").unwrap_or(0.0);
         let problem = match status.filter(|status| !status.error.is_empty()) {
             Some(status) => Some(format!("is failing, and {} behind: {}", time(behind), status.error)),
-            None if behind > BACKUP_SECONDS.0 => Some(format!("is {} behind", time(behind))),
-            None => (overdue > BACKUP_SECONDS.1).then(|| format!("has a snapshot overdue by {}", time(overdue))),
+            None if behind > BACKUP_BEHIND_SECONDS => Some(format!("is {} behind", time(behind))),
+            None => {
+                (overdue > SNAPSHOT_OVERDUE_SECONDS).then(|| format!("has a snapshot overdue by {}", time(overdue)))
+            }
         };
         targets
             .entry(label(labels, "target").unwrap_or_default())
             .or_default()
-            .push((member, problem));
+            .push(BackupView { member, problem });
     }
-    let describe = |(target, members): (&&str, &Vec<(&Member<'_>, Option<String>)>)| {
-        let (member, problem) = members.first().filter(|_| members.iter().all(|(_, problem)| problem.is_some()))?;
+    let describe = |target: &str, views: &[BackupView<'_, '_>]| {
+        if views.iter().any(|view| view.problem.is_none()) {
+            return None;
+        }
+        let BackupView { member, problem } = views.first()?;
         let advice =
             "Run `etcdctl backup status --cluster`, and check that the target is reachable, writable and not full.";
         Some(warning(
@@ -408,7 +442,7 @@ pub(super) fn backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             advice,
         ))
     };
-    targets.iter().filter_map(describe).collect()
+    targets.iter().filter_map(|(target, views)| describe(target, views)).collect()
 }
 
 pub(super) fn ephemeral_backup(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {

@@ -5,7 +5,7 @@ use super::{Findings, LARGE_PING, finding, names, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::metrics::{COMMITTED, REVISION, label};
 use crate::render::time;
-use crate::{Finding, Severity};
+use crate::{Finding, Scrape, Severity};
 
 const MIN_SLOW: f64 = 3.0;
 const SLOW_SECONDS: f64 = 0.8;
@@ -68,7 +68,10 @@ pub(super) fn reads(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
         Severity::Critical
     };
     let describe = |member: &Member<'_>| {
-        let error = member.read_error().filter(|_| member.state == State::Responding)?;
+        if member.state != State::Responding {
+            return None;
+        }
+        let error = member.read_error()?;
         let advice = earlier.advice_for_symptom("read its log, and check its links to the other members.");
         Some(finding(
             "reads-fail",
@@ -89,15 +92,17 @@ pub(super) fn reads(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
 fn waiting_calls(member: &Member<'_>) -> Option<String> {
     let (first, last) = member.window()?;
     let seconds = last.at_ms.saturating_sub(first.at_ms) as f64 / 1e3;
-    let describe = |(labels, _): (&str, f64)| {
-        let (service, method) = (label(labels, "grpc_service")?, label(labels, "grpc_method")?);
+    let describe = |labels: &str| {
+        let service = label(labels, "grpc_service")?;
+        let method = label(labels, "grpc_method")?;
         if label(labels, "grpc_type")? != "unary" || service.starts_with("quorate") || LONG_CALLS.contains(&method) {
             return None;
         }
         let series = |name| format!("grpc_server_{name}_total grpc_service={service} grpc_method={method}");
-        let [before, after] =
-            [first, last].map(|scrape| ["started", "handled"].map(|name| scrape.sum(&series(name)).unwrap_or(0.0)));
-        let (waiting, handled) = ((before[0] - before[1]).min(after[0] - after[1]), after[1] - before[1]);
+        let calls = |scrape: &Scrape, name| scrape.sum(&series(name)).unwrap_or(0.0);
+        let in_flight = |scrape: &Scrape| calls(scrape, "started") - calls(scrape, "handled");
+        let waiting = in_flight(first).min(in_flight(last));
+        let handled = calls(last, "handled") - calls(first, "handled");
         let latency = seconds * waiting / handled.max(1.0);
         let text = format!(
             "{waiting} {method} calls are waiting, and {handled} ended in the last {}.",
@@ -105,7 +110,7 @@ fn waiting_calls(member: &Member<'_>) -> Option<String> {
         );
         (waiting >= MIN_SLOW && latency > SLOW_SECONDS).then_some(text)
     };
-    last.each("grpc_server_started_total").find_map(describe)
+    last.each("grpc_server_started_total").find_map(|(labels, _)| describe(labels))
 }
 
 pub(super) fn slowness(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
@@ -117,16 +122,15 @@ pub(super) fn slowness(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding
         (slow >= MIN_SLOW.max(SLOW_SHARE * times.count())).then_some(evidence)
     };
     let own = |member: &Member<'_>| {
-        if member.has_slow_login() && member.serves_reads() {
+        if !member.serves_reads() {
+            return None;
+        }
+        if member.has_slow_login() {
             return Some(
                 "The doctor's login timed out, as with a high --bcrypt-cost. Raise --command-timeout.".to_owned(),
             );
         }
-        let reads = member
-            .probes
-            .iter()
-            .flat_map(|probe| &probe.reads)
-            .filter(|_| member.serves_reads());
+        let reads = member.probes.iter().flat_map(|probe| &probe.reads);
         let fastest = reads.filter(|read| read.error.is_empty()).map(|read| read.took_us).min()? as f64 / 1e6;
         (fastest > SLOW_SECONDS).then(|| format!("The fastest linearizable read took {}.", time(fastest)))
     };
