@@ -40,6 +40,7 @@ Scenarios, with their default options:
                                   bytes=10000 per pod; churn, the pods replaced per second, by default 1.1% of the nodes;
                                   compact=300 and ttl=3600, the seconds between compactions and until Events expire;
                                   pace=100, the percentage of its requests that are sent, to a store of the full size;
+                                  catch-up=5000, the members' --snapshot-catchup-entries;
                                   disk, a limit in MB/s, which needs root and cgroup v1
   outages,nodes=5000,seconds=240  the same load and options, while the leader is killed and a follower is replaced
                                   These imitate Kubernetes with minor=37 or 38. From 38, which is the default of kubernetes and
@@ -118,7 +119,8 @@ var scenarios = map[string]scenario{
 
 func trafficDefaults(seconds string) map[string]string {
 	return map[string]string{
-		"nodes": "5000", "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37", "churn": unset, "disk": unset,
+		"nodes": "5000", "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37",
+		"catch-up": "5000", "churn": unset, "disk": unset,
 	}
 }
 

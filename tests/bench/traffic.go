@@ -58,7 +58,7 @@ func newTraffic(r run) *traffic {
 	t := &traffic{workload: newWorkload(nodes, churn, r.number("bytes"), r.seconds("ttl")), period: r.seconds("compact")}
 	values := len(t.pods.slots) + int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds())
 	r.checkSpace(r.number("members") * (3000 + values*r.number("bytes")*13/10/1e6))
-	r.flags = append(r.flags, largeQuota)
+	r.flags = append(r.flags, largeQuota, "--snapshot-catchup-entries="+r.options["catch-up"])
 	t.cluster = newCluster(r, r.number("members"))
 	var endpoints, diskGroups []string
 	for _, m := range t.members {
