@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::db::Writer;
-use crate::freelist::{self, Run};
+use crate::freelist::{self, Packing, Run};
 use crate::meta::{Meta, NO_FREELIST};
 use crate::open::map_size;
 use crate::page::{BUCKET_FLAG, BucketHeader, FREELIST, Header, PageId};
@@ -27,7 +27,7 @@ const MAX_RETAINED_BYTES: usize = 64 << 20;
 pub(crate) enum Placement {
     /// Prefers long runs of free pages, to need fewer writes.
     Runs,
-    /// Allocates the lowest pages outside `avoid`, and lowers the high-water mark past trailing free pages. The commit
+    /// Allocates low pages outside `avoid`, and lowers the high-water mark past trailing free pages. The commit
     /// is abandoned if the mark would end above `limit`.
     Lowest { limit: PageId, avoid: Run },
 }
@@ -134,7 +134,8 @@ impl WriteTx<'_> {
         let out = std::mem::take(&mut writer.out);
         let mut spill = Spill::new(&mut writer.freelist, base.handle.page_size, base.meta.mark, out);
         if let Placement::Lowest { avoid, .. } = placement {
-            spill.lowest = Some(avoid);
+            let end = spill.freelist.live_pages(spill.mark);
+            spill.packing = Some(Packing { end, avoid });
             spill.lower_mark();
         }
         let mut spiller = BucketSpiller {

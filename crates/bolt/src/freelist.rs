@@ -8,6 +8,7 @@
 //! freelist does not slow commits, unless it is stored with each one, which etcd does not do.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::ops::Range;
 
 use crate::page::{FREELIST, HEADER, PageId, u64_at};
 use crate::version::Version;
@@ -32,6 +33,15 @@ impl Run {
     pub fn overlaps(&self, other: Run) -> bool {
         self.start < other.end() && other.start < self.end()
     }
+}
+
+/// Where a defragmentation allocates pages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packing {
+    /// Where the file would end if it had no free pages.
+    pub end: PageId,
+    /// Free runs that overlap these pages are left alone.
+    pub avoid: Run,
 }
 
 /// Pages freed by one commit.
@@ -134,9 +144,13 @@ impl Freelist {
         Some(self.take_run(start, len))
     }
 
-    /// Allocates the lowest `need` contiguous pages that end at or below `limit`. Skips free runs that overlap `avoid`.
-    pub fn take_lowest(&mut self, need: u64, limit: PageId, avoid: Run) -> Option<Run> {
-        let (start, len) = self.lowest(need, limit, avoid)?;
+    /// Allocates `need` contiguous pages for a defragmentation. Long runs must remain for large values, so it takes the
+    /// shortest run that lies in the packed file. If there is none, it takes the lowest run.
+    pub fn take_low(&mut self, need: u64, packing: Packing) -> Option<Run> {
+        let candidates = || self.lowest_of_each_length(need, packing.avoid);
+        let Run { start, len } = candidates()
+            .find(|run| run.start + need <= packing.end)
+            .or_else(|| candidates().min())?;
         self.take_run(start, len);
         if len > need {
             self.free_run(Run {
@@ -147,15 +161,19 @@ impl Freelist {
         Some(Run { start, len: need })
     }
 
-    /// Whether [`Freelist::take_lowest`] would find a run.
-    pub fn has_lowest(&self, need: u64, limit: PageId, avoid: Run) -> bool {
-        self.lowest(need, limit, avoid).is_some()
+    /// Whether `need` contiguous free pages end at or below `limit`, in a run that does not overlap `avoid`.
+    pub fn has_room_below(&self, need: u64, limit: PageId, avoid: Run) -> bool {
+        self.lowest_of_each_length(need, avoid).any(|run| run.start + need <= limit)
     }
 
-    fn lowest(&self, need: u64, limit: PageId, avoid: Run) -> Option<(PageId, u64)> {
-        let below = self.runs.range(..limit).take_while(|(start, _)| *start + need <= limit);
-        let mut runs = below.map(|(start, len)| (*start, *len));
-        runs.find(|(start, len)| *len >= need && !avoid.overlaps(Run { start: *start, len: *len }))
+    /// For each length from `need` upward, the lowest free run that does not overlap `avoid`. A large file can have
+    /// hundreds of thousands of runs, but they have few different lengths.
+    fn lowest_of_each_length(&self, need: u64, avoid: Run) -> impl Iterator<Item = Run> {
+        let shortest_from = move |len: u64| {
+            let mut runs = self.by_len.range((len, 0)..).map(|&(len, start)| Run { start, len });
+            runs.find(|run| !run.overlaps(avoid))
+        };
+        std::iter::successors(shortest_from(need), move |run| shortest_from(run.len + 1))
     }
 
     /// Of the windows of `len` pages below `limit` that start at a free run, returns the one with the most free pages,
@@ -214,16 +232,18 @@ impl Freelist {
         !touches && (run.start..run.start + run.len).all(|id| !self.pending_pages.contains(&id))
     }
 
-    /// The pages below `end` that are neither free, pending nor meta pages, in descending order.
-    pub fn in_use_below(&self, end: PageId) -> impl Iterator<Item = PageId> + Clone {
-        let previous = |id: &PageId| {
-            let after = match self.runs.range(..*id).next_back() {
-                Some((start, len)) if start + len >= *id => *start,
-                _ => *id,
-            };
-            (after > 2).then(|| after - 1)
-        };
-        std::iter::successors(previous(&end), previous).filter(|id| !self.pending_pages.contains(id))
+    /// The highest `count` of these pages that are neither free nor pending, in descending order.
+    pub fn last_in_use(&self, pages: Range<PageId>, count: usize) -> Vec<PageId> {
+        let mut found = Vec::new();
+        let mut free_runs = self.runs.range(..pages.end).rev().map(|(&start, &len)| Run { start, len });
+        let mut end = pages.end;
+        while end > pages.start && found.len() < count {
+            let free = free_runs.next().unwrap_or(Run::NONE);
+            let above = (free.end().max(pages.start)..end).rev();
+            found.extend(above.filter(|id| !self.pending_pages.contains(id)).take(count - found.len()));
+            end = free.start;
+        }
+        found
     }
 
     /// Makes the runs that commit `txid` freed pending. They must be in use.
@@ -381,8 +401,9 @@ mod tests {
     #[test]
     fn takes_lowest_pages_and_tail_run() {
         let mut list = Freelist::from_runs([run(5, 1), run(8, 4), run(30, 10)].into_iter());
-        assert_eq!(list.take_lowest(2, 40, Run::NONE), Some(run(8, 2)));
-        assert_eq!(list.take_lowest(3, 30, Run::NONE), None);
+        let packing = Packing { end: 5, avoid: Run::NONE };
+        assert_eq!(list.take_low(2, packing), Some(run(8, 2)));
+        assert!(!list.has_room_below(3, 30, Run::NONE));
         assert_eq!(list.take_tail(40), Some(run(30, 10)));
         assert_eq!(list.take_tail(30), None);
         assert_eq!(list.free_pages(), 3);

@@ -62,6 +62,11 @@ impl WriteTx<'_> {
                 room = room.saturating_sub(group.leaves.len() as u64 + PATH_PAGES);
             }
             match group.next {
+                // The pass would examine the same leaves forever.
+                Some(key) if key <= position.key => {
+                    let fault = PageFault::Other("the keys of a branch below it are out of order".to_owned());
+                    return Err(tx.version.fault(bucket.root_page(), fault));
+                }
                 Some(key) => position.key = key,
                 None => position.next_bucket(),
             }

@@ -29,8 +29,7 @@ struct BucketRoot<'t> {
 }
 
 impl WriteTx<'_> {
-    /// Lists the nodes that overlap the end of `pages`, and removes their pages from that range. After it has read
-    /// `max_pages`, it only completes the current node. The result is empty only if the range then is.
+    /// Lists the nodes that hold the last `max_pages` used pages of a range, and shortens the range to what is left.
     pub(crate) fn take_occupants(
         &self,
         pages: &mut Range<PageId>,
@@ -41,28 +40,28 @@ impl WriteTx<'_> {
             version: Arc::clone(version),
         };
         let roots = bucket_roots(&tx)?;
-        let in_use = self.writer.freelist.in_use_below(pages.end.min(version.meta.mark));
-
-        let expected: Vec<PageId> = in_use.clone().take_while(|id| *id >= pages.start).take(max_pages).collect();
-        for adjacent in expected.chunk_by(|higher, lower| *higher == lower + 1) {
+        let freelist = &self.writer.freelist;
+        let in_use = freelist.last_in_use(pages.start..pages.end.min(version.meta.mark), max_pages);
+        for adjacent in in_use.chunk_by(|higher, lower| *higher == lower + 1) {
             version.prefetch(adjacent[adjacent.len() - 1]..adjacent[0] + 1);
         }
+        let Some((&lowest, others)) = in_use.split_last() else {
+            pages.end = pages.start;
+            return Ok(Vec::new());
+        };
 
         let mut occupants = Vec::new();
-        for (read, id) in (1..).zip(in_use) {
-            let Some(occupant) = occupant_at(version, &roots, id)? else {
-                continue;
-            };
-            if occupant.run.end() <= pages.start {
+        for &id in others {
+            occupants.extend(occupant_at(version, &roots, id)?);
+        }
+        // The lowest page can be an overflow page of a node that begins further down.
+        for id in (0..=lowest).rev().take_while(|&start| freelist.is_in_use(Run { start, len: 1 })) {
+            pages.end = id;
+            if let Some(occupant) = occupant_at(version, &roots, id)? {
+                occupants.push(occupant);
                 break;
             }
-            occupants.push(occupant);
-            if read >= max_pages {
-                pages.end = id;
-                return Ok(occupants);
-            }
         }
-        pages.end = pages.start;
         Ok(occupants)
     }
 }

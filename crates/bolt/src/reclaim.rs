@@ -2,7 +2,7 @@
 //!
 //! First, half-empty leaves are merged (`merge`). Then a plan works down from the end of the file, and lists the live
 //! pages of a few megabytes at a time (`occupants`). Each step rewrites the paths to some of them. That is ordinary
-//! copy-on-write, except that it allocates the lowest free pages. The old pages become free once no reader can reach
+//! copy-on-write, except that it allocates low pages. The old pages become free once no reader can reach
 //! them; then the high-water mark is lowered past them, and the file is truncated. A page that was rewritten since it
 //! was listed is skipped.
 //!
@@ -58,8 +58,7 @@ pub struct Reclaimed {
 pub(crate) struct Plan {
     /// The part of the file whose pages are still to be listed.
     unlisted: Range<PageId>,
-    /// The next pages to relocate. They are popped largest first, while long runs are still free, then in descending
-    /// page order.
+    /// The next pages to relocate. They are popped largest first, then in descending page order.
     victims: Vec<Occupant>,
     /// A page that could not be moved. Moving lower pages is then pointless.
     blocked: PageId,
@@ -178,6 +177,7 @@ impl Db {
 
     /// Keeps `bytes` of disk space allocated beyond the end of the file, and releases any more. This is only advice to
     /// the file system.
+    #[doc(hidden)]
     pub fn reserve(&self, bytes: u64) {
         let writer = self.writer.lock();
         // Setting the same length releases the blocks beyond it.
@@ -258,7 +258,7 @@ impl WriteTx<'_> {
                 continue;
             }
             let need = victim.run.len;
-            if room >= need + PATH_PAGES && self.writer.freelist.has_lowest(need, victim.run.start, Run::NONE) {
+            if room >= need + PATH_PAGES && self.writer.freelist.has_room_below(need, victim.run.start, Run::NONE) {
                 if self.touch(&victim)? {
                     moved += need;
                     room -= need + PATH_PAGES;
@@ -299,7 +299,7 @@ impl WriteTx<'_> {
         let occupants = self.take_occupants(&mut (window.start..window.end()), usize::MAX)?;
         let pages: u64 = occupants.iter().map(|occupant| occupant.run.len).sum();
         let paths = PATH_PAGES * occupants.len() as u64;
-        let fit = |occupant: &Occupant| freelist.has_lowest(occupant.run.len, victim.start, window);
+        let fit = |occupant: &Occupant| freelist.has_room_below(occupant.run.len, victim.start, window);
         if pages == 0 || room < pages + paths || !occupants.iter().all(fit) {
             return Ok(None);
         }

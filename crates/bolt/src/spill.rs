@@ -6,7 +6,7 @@
 
 use crate::PageError;
 use crate::PageFault;
-use crate::freelist::{Freelist, Run};
+use crate::freelist::{Freelist, Packing, Run};
 use crate::page::{BRANCH, BucketHeader, ELEMENT, HEADER, Header, LEAF, MAX_DEPTH, PageId};
 use crate::split::{separate_large, split};
 use crate::tree::{Body, BranchEntry, Child, LeafEntry, NodeId, Tree};
@@ -25,8 +25,8 @@ pub(crate) struct Spill<'w> {
     pub page_size: usize,
     /// The high-water mark. It rises when no free run is long enough.
     pub mark: PageId,
-    /// Set by `reclaim`: allocate the lowest free pages outside this run, instead of long runs.
-    pub lowest: Option<Run>,
+    /// Set by `reclaim`: allocate low pages, instead of long runs.
+    pub packing: Option<Packing>,
     /// The unused remainder of the current free run.
     rest: Option<Run>,
     /// All allocated pages.
@@ -45,7 +45,7 @@ impl<'w> Spill<'w> {
             freelist,
             page_size,
             mark,
-            lowest: None,
+            packing: None,
             rest: None,
             allocated: Vec::new(),
             segments: Vec::new(),
@@ -98,8 +98,8 @@ impl<'w> Spill<'w> {
     }
 
     fn allocate_free(&mut self, need: u64, want: u64) -> Option<PageId> {
-        if let Some(avoid) = self.lowest {
-            return self.freelist.take_lowest(need, self.mark, avoid).map(|run| run.start);
+        if let Some(packing) = self.packing {
+            return self.freelist.take_low(need, packing).map(|run| run.start);
         }
         let run = match self.rest.take() {
             Some(rest) if rest.len >= need => rest,

@@ -1,7 +1,7 @@
-
 use world::sim::SimDisk;
 
 use crate::cold_map::{ColdMap, PAGE};
+use crate::merge::MergeCursor;
 use crate::page::{ELEMENT, HEADER, Header, LEAF};
 use crate::{Db, Options};
 
@@ -84,4 +84,42 @@ fn a_value_that_looks_like_pages_is_one_occupant() {
     let occupants = db.begin_write().take_occupants(&mut (leaf + 1..leaf + 3), 1).unwrap();
     let runs = Vec::from_iter(occupants.iter().map(|occupant| (occupant.run.start, occupant.run.len)));
     assert_eq!(runs, [(leaf, 4)]);
+}
+
+/// From its start, the file has one long free run, leaves of several pages among short free runs, large values, and
+/// small leaves. The small leaves move first, but only the long run can take the large values.
+#[test]
+fn small_leaves_leave_the_long_runs_to_large_values() {
+    let is_short_run = |n: u32| (10..4_010).contains(&n) && n % 4 < 2;
+    let value_len = |n| match n {
+        ..10 | 4_010..4_018 => 1_000_000,
+        10..4_010 if !is_short_run(n) => 5_000,
+        _ => 1_900,
+    };
+    let db = fragmented(7_000, value_len, |n| n < 10 || is_short_run(n));
+    assert!((0..1000).any(|_| db.reclaim(128).unwrap().done));
+    assert!(
+        db.free_bytes() < db.size() / 20,
+        "{} of {} bytes are free",
+        db.free_bytes(),
+        db.size()
+    );
+}
+
+#[test]
+fn branch_keys_out_of_order_end_the_merge() {
+    let db = fragmented(200, |_| 1_900, |n| n < 60);
+    // A merge needs free pages.
+    db.confirm().unwrap();
+    let version = db.current();
+    let root = db.begin_read().bucket(b"key").unwrap().unwrap().root_page();
+    let branch = version.node(root).unwrap();
+    for index in 1..branch.count {
+        let key = branch.key(index).unwrap().to_vec();
+        let offset = root * PAGE as u64 + branch.key_offset(index) as u64;
+        db.handle.file.write_at(&[0; 4], offset).unwrap();
+        let mut cursor = MergeCursor::default();
+        assert!(db.begin_write().merge_leaves(&mut cursor, 8).is_err() || cursor.done, "key {index}");
+        db.handle.file.write_at(&key, offset).unwrap();
+    }
 }
