@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::auth::call_json;
 use testkit::cluster::{Cluster, PUT};
 use testkit::member::MemberSpec;
-use testkit::requests::connect;
+use testkit::requests::{call, connect};
 use testkit::wait::{ensure, until, wait_for_log};
 
 const QUOTA: i64 = 16 << 20;
@@ -75,6 +75,36 @@ async fn reclaimed_space_stays_allocated_until_an_operator_defragments() {
 
     call_json(&client, "Maintenance/Defragment", &json!({}), None).await;
     assert!(file().blocks() * 512 < 4 << 20, "{} blocks", file().blocks());
+}
+
+/// `Hash` waits for a commit, as the applier does when it is too far ahead of the database.
+#[tokio::test]
+async fn a_manual_defragmentation_delays_neither_a_commit_nor_a_stop() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut spec = MemberSpec::new(dir.path()).with(&["--auto-defrag=false"]);
+    // Each of about twenty steps pauses here.
+    spec.environment = vec![("GOFAIL_FAILPOINTS".into(), "defragBeforeRename=sleep(1500)".into())];
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    for key in (0..400).chain(0..400) {
+        let _: pb::PutResponse = call(&client, PUT, &put(key)).await.expect("a put");
+    }
+    call_json(&client, "KV/Compact", &json!({"revision": 801, "physical": true}), None).await;
+
+    let request = json!({});
+    let hash = async {
+        wait_for_log(&member, r#""defragmenting""#, 1).await;
+        call_json(&client, "Maintenance/Hash", &request, None).await
+    };
+    tokio::select! {
+        response = call_json(&client, "Maintenance/Defragment", &request, None) => panic!("it ended first: {response}"),
+        response = hash => assert!(response["hash"].is_number(), "{response}"),
+    }
+    drop(client);
+    tokio::task::spawn_blocking(|| member.terminate()).await.expect("the member exits");
+    assert!(spec.data.join("member/clean-stop").exists());
+    let log = std::fs::read_to_string(&spec.log).expect("the log");
+    assert!(!log.contains("finished defragmenting"), "{log}");
 }
 
 /// Deletes free no pages until they are committed, so a check before the commit underestimates the reclaimable space.

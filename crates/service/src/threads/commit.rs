@@ -4,6 +4,7 @@
 //! A failed write or sync exits the process, and is never retried.
 
 use std::io::ErrorKind;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use member::maintenance::defrag::AutoDefrag;
 use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
 use telemetry::log::{self, Field, display, field};
+use tokio::sync::oneshot;
 
 use super::timing::{CommitTimes, SnapshotTimes};
 use super::{Settings, fatal};
@@ -35,9 +37,11 @@ pub(super) struct CommitThread {
     pub(super) auto_defrag: Option<AutoDefrag>,
     /// `None` with `--backend-batch-interval`: every interval commits.
     pub(super) pacer: Option<CommitPacer>,
+    /// The callers that wait for the next manual defragmentation.
+    pub(super) defrag_callers: Vec<oneshot::Sender<()>>,
 }
 
-/// The pages that one defragmentation step moves: a few milliseconds of work between two commits.
+/// The pages that one defragmentation step moves between two commits.
 const RECLAIM_PAGES: usize = 512;
 
 /// A defragmentation waits for read views that pin pages only until this long after its start.
@@ -67,27 +71,10 @@ impl CommitThread {
                 .map(|defrag| defrag.due_at().saturating_sub(self.node.now()));
             let timeout = next.saturating_duration_since(Instant::now());
             match commands.recv_timeout(timeout.min(until_defrag.unwrap_or(timeout))) {
-                Ok(CommitCommand::Commit(done)) => {
-                    self.commit();
-                    let _ = done.send(());
-                }
-                Ok(CommitCommand::Full) => {
-                    // An earlier commit may already have written the operations that caused this command.
-                    if self.node.backend().should_commit() {
-                        self.commit();
+                Ok(command) => {
+                    if self.execute(command).is_break() {
+                        return;
                     }
-                }
-                Ok(CommitCommand::Defragment(done)) => {
-                    self.defragment();
-                    let _ = done.send(());
-                }
-                Ok(CommitCommand::Snapshot(snapshot)) => self.snapshot(&snapshot),
-                Ok(CommitCommand::SendSnapshot(message)) => self.send_snapshot(*message),
-                Ok(CommitCommand::Close(done)) => {
-                    self.commit();
-                    self.node.backend().retire_checksum_file();
-                    let _ = done.send(());
-                    return;
                 }
                 Err(RecvTimeoutError::Timeout) if Instant::now() >= next => {
                     if self
@@ -105,11 +92,42 @@ impl CommitThread {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+            while !self.defrag_callers.is_empty() {
+                if self.defragment(commands).is_break() {
+                    return;
+                }
+            }
             if Instant::now() >= next {
                 next = Instant::now() + self.settings.batch_interval;
             }
             self.defragment_if_due();
         }
+    }
+
+    /// Breaks once the database is closed.
+    fn execute(&mut self, command: CommitCommand) -> ControlFlow<()> {
+        match command {
+            CommitCommand::Commit(done) => {
+                self.commit();
+                let _ = done.send(());
+            }
+            CommitCommand::Full => {
+                // An earlier commit may already have written the operations that caused this command.
+                if self.node.backend().should_commit() {
+                    self.commit();
+                }
+            }
+            CommitCommand::Defragment(done) => self.defrag_callers.push(done),
+            CommitCommand::Snapshot(snapshot) => self.snapshot(&snapshot),
+            CommitCommand::SendSnapshot(message) => self.send_snapshot(*message),
+            CommitCommand::Close(done) => {
+                self.commit();
+                self.node.backend().retire_checksum_file();
+                let _ = done.send(());
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
     }
 
     /// Commits, and streams that state to a lagging member. A separate thread does the streaming, so that commits
@@ -176,7 +194,10 @@ impl CommitThread {
         times.end(self.node.metrics(), &self.database);
     }
 
-    fn defragment(&mut self) {
+    /// A large database takes minutes, and the applier may be waiting for the response to a command. So this executes
+    /// commands between its steps.
+    fn defragment(&mut self, commands: &Receiver<CommitCommand>) -> ControlFlow<()> {
+        let callers = std::mem::take(&mut self.defrag_callers);
         let started = Instant::now();
         let backend = self.node.backend();
         let (before, used_before) = (backend.size(), backend.size_in_use());
@@ -204,6 +225,12 @@ impl CommitThread {
             if self.node.backend().pending_ops() > 0 {
                 self.commit();
             }
+            for command in commands.try_iter().take(commands.len()) {
+                if self.execute(command).is_break() {
+                    self.node.metrics().disk_defrag_inflight.set(0);
+                    return ControlFlow::Break(());
+                }
+            }
         }
         self.committer.reserve(0);
         if let Some(defrag) = &mut self.auto_defrag {
@@ -229,6 +256,10 @@ impl CommitThread {
                 field("took", started.elapsed()),
             ],
         );
+        for caller in callers {
+            let _ = caller.send(());
+        }
+        ControlFlow::Continue(())
     }
 
     fn snapshot(&mut self, snapshot: &DiskSnapshot) {

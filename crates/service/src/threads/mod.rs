@@ -182,6 +182,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
     spawn_driver("apply", queues.apply, apply_machine, Some(duties));
 
     let commit_thread = CommitThread {
+        defrag_callers: Vec::new(),
         node: node.clone(),
         committer: machines.committer,
         database: settings.snap_dir.join("db"),
