@@ -128,6 +128,7 @@ impl Committer {
     }
 
     /// See [`bolt::Db::reserve`].
+    #[doc(hidden)]
     pub fn reserve(&mut self, bytes: u64) {
         self.slot.load().db.reserve(bytes);
     }

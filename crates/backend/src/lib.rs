@@ -23,6 +23,8 @@ mod checksums;
 mod commit;
 mod deprecated;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 mod open;
 mod pending;
@@ -42,7 +44,7 @@ use world::fail;
 pub use batch::{Batch, RevisionKey};
 pub use bolt::{OpenError, Reclaimed, Stage};
 pub use bucket::Bucket;
-pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums, unverified_marker};
+pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums};
 pub use commit::{Committed, Committer};
 pub use error::BackendError;
 pub use keys::{AscendingReader, Entries, KeyReader};
@@ -214,6 +216,7 @@ impl Backend {
     }
 
     /// Describes the first page that the disk has failed to read. Reads have seen zeros instead.
+    #[doc(hidden)]
     pub fn read_error(&self) -> Option<String> {
         let offset = self.slot.load().db.unreadable_offset()?;
         Some(format!("the disk cannot read the database at byte {offset} (SIGBUS)"))

@@ -34,6 +34,8 @@ mod deprecated;
 mod error;
 mod freelist;
 mod image;
+#[doc(hidden)]
+pub mod internal;
 mod merge;
 mod meta;
 mod occupants;
@@ -58,8 +60,6 @@ pub use cursor::{Cursor, Element};
 pub use db::{Db, Options, Verify};
 pub use error::{CommitError, OpenError, PageError, PageFault, TxError};
 pub use read::{Bucket, ReadTx};
-#[doc(hidden)]
-pub use readahead::Leaves;
 pub use reclaim::Reclaimed;
 pub use stats::BucketStats;
 pub use used::{Announcement, UsedPages};

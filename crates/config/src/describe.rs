@@ -3,7 +3,7 @@
 use super::Retention;
 use super::help::{ETCD_VERSION, arch};
 use super::startup::Prepared;
-use crate::Feature;
+use crate::internal::Feature;
 use compat::url::Url;
 use std::time::Duration;
 use telemetry::log::{Field, display, field};

@@ -6,6 +6,8 @@ use compat::strconv;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::internal::Feature;
+
 /// A gate's maturity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -71,44 +73,6 @@ pub const GATES: &[Gate] = &[
     gate("TxnModeWriteWithSharedBuffer", Stage::Beta),
 ];
 
-macro_rules! features {
-    ($($name:ident),*) => {
-        /// A gate that the code can ask for. A test checks that each is in [`GATES`].
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub enum Feature {
-            $($name),*
-        }
-
-        impl Feature {
-            pub const ALL: &[Feature] = &[$(Feature::$name),*];
-
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Feature::$name => stringify!($name)),*
-                }
-            }
-        }
-    };
-}
-
-features!(
-    CompactHashCheck,
-    EarlyCommit,
-    FastFailover,
-    FastLeaseKeepAlive,
-    FastStartup,
-    InitialCorruptCheck,
-    LeaseCheckpoint,
-    LeaseCheckpointPersist,
-    PriorityRequest,
-    SelfRepair,
-    SetMemberLocalAddr,
-    StepAside,
-    StopGRPCServiceOnDefrag,
-    TxnModeWriteWithSharedBuffer
-);
-
 const fn gate(name: &'static str, stage: Stage) -> Gate {
     Gate { name, stage }
 }
@@ -158,6 +122,7 @@ impl FeatureGates {
         Ok(())
     }
 
+    #[doc(hidden)]
     pub fn is_enabled(&self, feature: Feature) -> bool {
         match feature {
             // It costs one request per member and compaction, so it runs unless it is turned off.

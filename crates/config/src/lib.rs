@@ -12,6 +12,8 @@ pub mod feature_gates;
 pub mod flags;
 mod former;
 pub mod help;
+#[doc(hidden)]
+pub mod internal;
 mod listeners;
 mod load;
 mod retention;
@@ -26,7 +28,6 @@ mod yaml;
 pub use crate::deprecated::root::*;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
-pub use feature_gates::Feature;
 pub use listeners::Tls;
 pub use load::{Exit, arguments, environment, from_flags, load, print_stderr, print_stdout};
 pub use retention::Retention;

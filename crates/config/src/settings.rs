@@ -5,7 +5,7 @@
 
 use super::feature_gates::FeatureGates;
 use super::flags;
-use crate::Feature;
+use crate::internal::Feature;
 use compat::duration::GoDuration;
 use compat::url::Url;
 use std::collections::BTreeSet;
@@ -245,6 +245,7 @@ pub struct Config {
     pub max_cluster_version: String,
     pub scrub_interval: GoDuration,
     /// This member is a learner on trial, which must not affect its cluster.
+    #[doc(hidden)]
     pub shadow: bool,
     /// This member is meant to stay a learner.
     pub standby: bool,

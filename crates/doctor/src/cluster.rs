@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use api::pb::quorate::{Failure, Interval, MemberInfo, ReportResponse, StageTime};
 use compat::strconv::printable;
 
+use crate::evidence::PeerAccess;
 use crate::metrics::{DATABASE_BYTES, IN_USE_BYTES, QUOTA_BYTES, label};
-use crate::{Evidence, PeerAccess, Probe, Read, Scrape, Status};
+use crate::{Evidence, Probe, Read, Scrape, Status};
 
 /// etcd records two round trips every 30 s, and the first two include its startup.
 const MIN_ROUND_TRIPS: f64 = 6.0;
@@ -78,7 +79,7 @@ impl Probe {
 
     /// Why the process at this endpoint has no running member, in its own words.
     pub(crate) fn waiting_reason(&self) -> Option<&str> {
-        self.errors.get("/metrics")?.strip_prefix(crate::WAITING)
+        self.errors.get("/metrics")?.strip_prefix(crate::internal::WAITING)
     }
 
     pub(crate) fn failure(&self) -> String {

@@ -12,12 +12,13 @@ mod cluster;
 mod details;
 mod evidence;
 mod headline;
+#[doc(hidden)]
+pub mod internal;
 mod metrics;
 mod render;
 mod rules;
 mod servers;
-#[doc(hidden)]
-pub mod stopping;
+mod stopping;
 #[cfg(test)]
 mod tests;
 
@@ -25,11 +26,8 @@ use serde::Serialize;
 
 pub use agreement::{HashPlan, plan_hashes};
 pub use details::{LinkDetails, MemberDetails, Use, member_details};
-pub use evidence::{Evidence, Hash, Identity, PeerAccess, PeerPort, Probe, Read, Status, flags_of_command_line};
+pub use evidence::{Evidence, Hash, Probe, Read, Status, flags_of_command_line};
 pub use metrics::Scrape;
-
-/// Begins the error of an HTTP request to a process that has no running member. Its reason follows.
-pub const WAITING: &str = "no member runs there yet: ";
 
 use cluster::{Cluster, Member, State};
 use headline::Headline;

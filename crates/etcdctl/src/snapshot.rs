@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use api::internal::SnapshotWarning;
 use api::pb::etcdserverpb::SnapshotResponse;
-use api::{Code, SnapshotWarning, Status};
+use api::{Code, Status};
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use client::Client;

@@ -16,6 +16,8 @@ mod gateway;
 mod golden_tests;
 pub mod grpc;
 pub mod health;
+#[doc(hidden)]
+pub mod internal;
 mod large_response;
 pub mod response;
 mod routes;
@@ -32,7 +34,6 @@ pub mod workers;
 pub use access::Access;
 pub use endpoints::profile;
 pub use endpoints::{version_json, version_json_as};
-pub use starting::hold as hold_connection;
 pub use traits::{Alarm, BoxFuture, Call, Metadata, Rpc, StatusSource, Versions};
 
 use std::net::SocketAddr;

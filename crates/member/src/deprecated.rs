@@ -63,8 +63,10 @@ pub mod duties {
 
 pub mod lessor {
     #[doc(hidden)]
-    #[deprecated(since = "0.3.0", note = "moved to `lease_call`")]
-    pub use crate::lease_call as call;
+    #[deprecated(since = "0.3.0", note = "only Quorate's own crates need it")]
+    pub mod call {
+        pub use crate::lease_call::*;
+    }
 }
 
 pub mod limits {

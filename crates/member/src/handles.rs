@@ -8,11 +8,11 @@ use api::{ClusterId, MemberId};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::Cluster;
-pub use crate::cluster::guards::Uptime;
 use crate::lessor::Lessor;
 use crate::prefix_quota::PrefixQuotas;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
+pub use crate::replication::Uptime;
 use crate::stats::Progress;
 
 /// Shared handles to a member's state.

@@ -142,11 +142,6 @@ pub enum Admit {
     Done,
 }
 
-/// Names a member in the reason for a refusal.
-pub fn describe(member: &Member) -> String {
-    format!("member {} ({:?} at {})", member.id(), member.name, member.peer_urls.join(","))
-}
-
 /// The leader's memory of recent replacements.
 #[derive(Debug, Default)]
 pub struct Admissions {
@@ -171,13 +166,13 @@ impl Admissions {
             return Ok(Admit::Done);
         }
         if let Some(other) = members.iter().find(|member| has_url(member) != (member.name == applicant.name)) {
-            let other = describe(other);
+            let other = other.describe();
             return Err(format!(
                 "{other} has this name or this peer URL, but not both; remove it if it is gone"
             ));
         }
         let learners = members.iter().filter(|member| member.is_learner && !has_url(member));
-        let learners: Vec<String> = learners.map(describe).collect();
+        let learners: Vec<String> = learners.map(Member::describe).collect();
         if learners.len() >= max_learners {
             return Err(format!(
                 "no learner place is free, because of [{}]; remove a learner that is gone (etcdctl member remove), or \

@@ -1,5 +1,7 @@
 //! The Raft status of a member, and the replication progress of its peers.
 
+use std::time::Duration;
+
 use api::{MemberId, RaftIndex, Term};
 
 /// A member as the leader sees it.
@@ -23,3 +25,6 @@ pub struct ReplicationStatus {
     /// All members including this one, sorted by ID; empty unless this member leads.
     pub peers: Vec<PeerStatus>,
 }
+
+/// How long the connection to another member has been up; `None` while it is down.
+pub type Uptime<'a> = &'a dyn Fn(MemberId) -> Option<Duration>;

@@ -14,6 +14,8 @@ mod deprecated;
 mod direct_write;
 mod handler;
 mod hooks;
+#[doc(hidden)]
+pub mod internal;
 mod notes;
 mod parts;
 mod peers;
@@ -38,7 +40,7 @@ pub use hooks::{
     StreamVerdict, Value,
 };
 pub use pipeline::PIPELINE_QUEUE;
-pub use serve::{serve_once, serve_one_request};
+pub use serve::serve_once;
 pub use shared::{Config, ConfigError, INCARNATION_HEADER, Timing};
 pub use snapshot::{Image, ImageReader, ImageWriter, SNAPSHOTS_IN_FLIGHT, image};
 pub use transport::Transport;

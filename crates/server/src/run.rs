@@ -20,7 +20,7 @@ const EXTENSION: Duration = Duration::from_secs(30);
 /// When it cannot start.
 pub fn run(prepared: &Prepared) -> Result<(), RunError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    host::survive_read_errors()?;
+    host::internal::survive_read_errors()?;
     runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
@@ -64,7 +64,7 @@ async fn wait_ready(server: &Server) -> bool {
             return ready.is_ok();
         }
         if server.is_healing()
-            && let Err(error) = host::extend_start_timeout(EXTENSION)
+            && let Err(error) = host::internal::extend_start_timeout(EXTENSION)
             && !std::mem::replace(&mut has_warned, true)
         {
             log::warn("failed to extend systemd's start timeout", &[error_field(&error)]);

@@ -8,6 +8,8 @@ mod background;
 mod backup;
 mod deprecated;
 pub mod grpc;
+#[doc(hidden)]
+pub mod internal;
 pub mod node;
 mod peer_client;
 pub mod peers;

@@ -52,10 +52,12 @@ pub trait Disk: Send + Sync + 'static {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// The bytes that can still be written to the file system of `path`.
+    #[doc(hidden)]
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Whether the file at `path` was created after the last write to `other`. False if that is unknown.
+    #[doc(hidden)]
     fn is_created_after(&self, _path: &Path, _other: &Path) -> bool {
         false
     }
@@ -120,7 +122,8 @@ pub trait DiskFile: Send + Sync + 'static {
     /// bytes until the file has grown to cover them: a real disk raises SIGBUS. Later writes are visible in the map.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>>;
     /// The first page that the disk has failed to read for a map. The map shows zeros there, until the page is written.
-    /// Without [`crate::os::survive_read_errors`], such a failure ends the process.
+    /// Without [`crate::internal::survive_read_errors`], such a failure ends the process.
+    #[doc(hidden)]
     fn unreadable_offset(&self) -> Option<u64> {
         None
     }
@@ -182,6 +185,7 @@ pub trait Map: Send + Sync + 'static {
     fn read_ahead(&self, bytes: Range<usize>);
 
     /// Whether the byte at `offset` is known to be in memory, so that reading it does not wait for the disk.
+    #[doc(hidden)]
     fn is_cached(&self, _offset: usize) -> bool {
         false
     }

@@ -8,12 +8,14 @@ mod deprecated;
 mod disk;
 pub mod fail;
 pub mod interleave;
+#[doc(hidden)]
+pub mod internal;
 pub mod os;
 pub mod recovery;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 
-pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode, is_io_error};
+pub use disk::{DirEntry, Disk, DiskFile, Map, OpenMode};
 
 use std::sync::Arc;
 

@@ -2,9 +2,8 @@
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod delalloc;
-#[doc(hidden)]
-pub mod kill_timer;
-mod read_errors;
+pub(crate) mod kill_timer;
+pub(crate) mod read_errors;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -22,7 +21,6 @@ use crate::disk::copy_through_memory;
 use crate::{Clock, DirEntry, Disk, DiskFile, Map, OpenMode, Rng};
 
 pub use crate::deprecated::os::*;
-pub use read_errors::survive_read_errors;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]

@@ -84,6 +84,7 @@ impl Certificate {
     }
 
     /// The start of its validity, in Unix time.
+    #[doc(hidden)]
     pub fn valid_from(&self) -> i64 {
         self.not_before
     }

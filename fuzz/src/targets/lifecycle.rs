@@ -11,14 +11,14 @@ use bytes::Bytes;
 use member::bootstrap::repair::Identity;
 use member::bootstrap::{self, Config, ExistingCluster, derive_ids};
 use member::cluster::Member;
-use member::join::{Admissions, Admit};
-use member::lifecycle::{
+use member::internal::lifecycle::{
     Action, Damage, Entry, Event, Lifecycle, Local, Observation, Offer, Part, Response, Settings, Status, Survey, Task,
     token_hash,
 };
+use member::join::{Admissions, Admit};
 use member::repair::{Evidence, Quarantine};
 use prost::Message;
-use service::peers::messages::{self, JoinRequest};
+use service::internal::messages::{self, JoinRequest};
 use world::sim::SimDisk;
 
 use super::Iteration;

@@ -28,7 +28,17 @@ fn paths(text: &str) -> Vec<&str> {
 
 #[test]
 fn every_named_path_exists() {
-    for document in ["ARCHITECTURE.md", "README.md"] {
+    let documents = [
+        "ARCHITECTURE.md",
+        "README.md",
+        "CONTRIBUTING.md",
+        "docs/internals/consensus.md",
+        "docs/internals/lifecycle.md",
+        "docs/internals/serving.md",
+        "docs/internals/storage.md",
+        "docs/internals/testing.md",
+    ];
+    for document in documents {
         let text = read(document);
         let missing: Vec<_> = paths(&text).into_iter().filter(|path| !root().join(path).exists()).collect();
         assert!(missing.is_empty(), "{document} names paths that do not exist: {missing:?}");

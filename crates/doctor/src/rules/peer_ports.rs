@@ -2,7 +2,8 @@
 
 use super::{Findings, finding, names};
 use crate::cluster::{Cluster, Member};
-use crate::{Finding, PeerAccess, Severity};
+use crate::evidence::PeerAccess;
+use crate::{Finding, Severity};
 
 const RISK: &str = "The peer port checks no user or role, and gives full access to the data.";
 

@@ -20,7 +20,7 @@ const PAST_SECONDS: f64 = 3600.0;
 struct SlowApply<'s> {
     /// The kind of entry.
     op: &'s str,
-    /// A lower bound of the time that it took.
+    /// It took at least this long.
     seconds: f64,
 }
 

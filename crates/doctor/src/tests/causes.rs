@@ -123,7 +123,7 @@ fn a_waiting_process_is_quoted() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
     evidence.probes[2].accepts_connections = Some(true);
-    let error = format!("{}waiting to join a cluster: no room", crate::WAITING);
+    let error = format!("{}waiting to join a cluster: no room", crate::internal::WAITING);
     evidence.probes[2].errors.insert("/metrics".to_owned(), error);
     assert_first(&evidence, "member-waiting", "waiting to join a cluster: no room");
 }

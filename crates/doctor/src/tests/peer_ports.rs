@@ -1,6 +1,7 @@
 //! What a peer port does with the doctor's client certificate.
 
 use super::*;
+use crate::evidence::{PeerAccess, PeerPort};
 
 fn with_access(access: PeerAccess) -> Evidence {
     let port = |id: u64| PeerPort {

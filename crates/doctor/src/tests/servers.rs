@@ -1,6 +1,7 @@
 //! Several endpoints that respond with one member's ID.
 
 use super::*;
+use crate::evidence::Identity;
 
 const STARTED: &str = "process_start_time_seconds";
 const SHARED: [&str; 1] = ["servers-share-id m1"];

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use api::Error;
 use compat::errno;
-use doctor::stopping::{self, Refusal};
+use doctor::internal::stopping::{self, Refusal};
 
 use super::print_line;
 use crate::Context;

@@ -11,7 +11,7 @@
 
 mod estimator;
 pub mod gate;
-pub mod mixed;
+pub(crate) mod mixed;
 mod queue;
 mod schedule;
 #[cfg(test)]

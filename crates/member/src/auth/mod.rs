@@ -30,7 +30,7 @@ use state::State;
 use tokens::SimpleTokens;
 
 pub use crate::deprecated::auth::*;
-pub use crate::request::AuthInfo;
+pub use crate::request::caller::AuthInfo;
 pub use state::{ROOT, check_name};
 
 /// The only auth error message that is missing from etcd's gRPC error table.

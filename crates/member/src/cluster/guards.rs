@@ -8,15 +8,12 @@ use std::time::Duration;
 use api::{Error, MemberId};
 
 use super::Member;
-use crate::replication::ReplicationStatus;
+use crate::replication::{ReplicationStatus, Uptime};
 
 /// How long a connection must have been up for its member to count as connected.
 pub const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// The share of the leader's Raft log that a learner needs for promotion.
 const READY_SHARE: f64 = 0.9;
-
-/// How long the connection to another member has been up; `None` while it is down.
-pub type Uptime<'a> = &'a dyn Fn(MemberId) -> Option<Duration>;
 
 /// Why a change is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -64,6 +64,12 @@ impl Member {
             is_learner: self.is_learner,
         }
     }
+
+    /// Names this member in the reason for a refusal.
+    #[doc(hidden)]
+    pub fn describe(&self) -> String {
+        format!("member {} ({:?} at {})", self.id(), self.name, self.peer_urls.join(","))
+    }
 }
 
 #[cfg(test)]

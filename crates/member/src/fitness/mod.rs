@@ -7,7 +7,7 @@
 //!
 //! Its clock counts ticks, so a member that was paused blames neither itself nor its peers for that time.
 
-mod limiter;
+pub(crate) mod limiter;
 mod pace;
 mod peers;
 mod placement;
@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use api::MemberId;
 
-pub use limiter::OUTAGE_ELECTIONS;
 pub use placement::{Transfer, TransferCause};
 pub use report::Report;
 pub(crate) use successor::Reason;

@@ -171,11 +171,13 @@ impl AutoDefrag {
     }
 
     /// How much disk space to keep allocated after a run has shrunk the file to `size`.
+    #[doc(hidden)]
     pub fn reserve(&self, size: u64) -> u64 {
         self.largest_size.saturating_sub(size).min(MAX_RESERVED_BYTES)
     }
 
     /// An operator has defragmented the database, which releases all space.
+    #[doc(hidden)]
     pub fn release_reserve(&mut self) {
         self.largest_size = 0;
     }

@@ -60,6 +60,7 @@ impl Replicator {
     }
 
     /// Reverses [`super::Input::Quarantine`].
+    #[doc(hidden)]
     pub fn end_quarantine(&mut self) {
         self.with_fitness(Fitness::end_quarantine);
     }

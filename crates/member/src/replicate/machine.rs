@@ -209,6 +209,7 @@ impl Replicator {
     }
 
     /// Raft's status, in Go raft's JSON.
+    #[doc(hidden)]
     pub fn status_json(&self) -> String {
         super::status::json(&self.node)
     }

@@ -3,6 +3,7 @@
 //! It scans the top-level fields of `InternalRaftRequest` by hand and decodes only the request's own, so a put pays for
 //! no other field. Keys and values remain slices of the entry. It also reads the v2 requests of etcd 3.5.
 
+pub(crate) mod caller;
 mod kinds;
 mod operations;
 mod short;
@@ -11,17 +12,10 @@ mod v2;
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field, string};
 
+pub(crate) use caller::AuthInfo;
 pub(crate) use kinds::canonical;
 pub use kinds::{AuthRequest, Body, Request};
 pub use operations::Operation;
-
-/// The authenticated identity of a caller, as in etcd's `AuthInfo`. The default is an unauthenticated caller.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AuthInfo {
-    pub username: String,
-    /// The auth revision at which the caller was authenticated; 0 if it was not.
-    pub revision: u64,
-}
 
 /// An entry's content.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,7 +14,7 @@ pub mod versions;
 
 use std::sync::Arc;
 
-use config::Feature;
+use config::internal::Feature;
 use config::startup::Prepared;
 use member::maintenance::corruption::Kind;
 use member::repair::Files;

@@ -237,7 +237,7 @@ impl SnapshotReader {
         };
         if self.is_done && self.may_lack_writes {
             let text = EARLY_COMMIT_WARNING.to_owned();
-            let parts = [response.encode_to_vec(), api::SnapshotWarning { text }.encode_to_vec()];
+            let parts = [response.encode_to_vec(), api::internal::SnapshotWarning { text }.encode_to_vec()];
             return Ok(Some(Encoded::from(parts.concat())));
         }
         Ok(Some(Encoded::message(&response)))

@@ -1,9 +1,9 @@
-//! This member's `member::lifecycle::State`, which every request reads without a lock.
+//! This member's `member::internal::lifecycle::State`, which every request reads without a lock.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use member::lifecycle::{Health, Phase, State};
+use member::internal::lifecycle::{Health, Phase, State};
 use parking_lot::Mutex;
 
 use super::Node;
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// See [`member::lifecycle::Lifecycle::reason`].
+    /// See [`member::internal::lifecycle::Lifecycle::reason`].
     pub(crate) fn reason(&self) -> String {
         self.condition.reason.lock().clone()
     }

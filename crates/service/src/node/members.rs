@@ -6,7 +6,7 @@ use api::{Code, Error, MemberId, Status};
 use member::apply::Response;
 use member::cluster::guards::{Guards, Rejection, STABLE_AFTER};
 use member::cluster::{Member, MemberChange};
-use member::lease_call::RETRY_INTERVAL;
+use member::internal::lease_call::RETRY_INTERVAL;
 use member::replicate::{EntryKind, ReplicationStatus};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;
@@ -301,7 +301,7 @@ fn certificate_not_forwardable(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
     let text = format!(
         "etcdserver: a client certificate cannot be forwarded; {} ({urls})",
-        api::ASK_THE_LEADER
+        api::internal::ASK_THE_LEADER
     );
     Status::new(Code::PermissionDenied, text)
 }

@@ -1,10 +1,10 @@
-//! Whether this member is quarantined, and what that means for requests. `member::lifecycle` acts on it.
+//! Whether this member is quarantined, and what that means for requests. `member::internal::lifecycle` acts on it.
 
 use api::pb::etcdserverpb::compare::CompareTarget;
 use api::pb::etcdserverpb::request_op::Request as Operation;
 use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
 use api::{Code, Status};
-use member::lifecycle::Health;
+use member::internal::lifecycle::Health;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;
 use member::request::Request;

@@ -10,9 +10,9 @@ use api::methods::Method;
 use api::{Code, Status};
 use gateway::Peer;
 use http2::BoxFuture;
-use member::fitness::redirect::{self, Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
+use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
-use member::lifecycle::policy::{Recovery, Rules};
+use member::internal::lifecycle::policy::{Recovery, Rules};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -133,7 +133,7 @@ impl Node {
         if !redirects.is_enabled {
             return;
         }
-        let delay = redirect::delay(verdict, self.limits.request_timeout, self.limits.election);
+        let delay = verdict.redirect_delay(self.limits.request_timeout, self.limits.election);
         let earlier = redirects.stall.borrow().map_or(Duration::MAX, |stall| stall.lasting_from);
         let stall = verdict.cause().zip(delay).map(|(cause, delay)| Stall {
             cause,

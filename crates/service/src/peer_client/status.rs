@@ -6,7 +6,7 @@ use api::{ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
 use member::bootstrap::ExistingCluster;
-use member::lifecycle::Status;
+use member::internal::lifecycle::Status;
 use net::fetch::Call;
 use prost::Message;
 

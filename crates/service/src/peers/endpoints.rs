@@ -70,7 +70,7 @@ pub trait PeerMember: Send + Sync {
     fn record_failed_start(&self, _name: &str, _peer_urls: &[String], _reason: &str) -> bool {
         false
     }
-    /// See [`member::shadow`].
+    /// See [`member::internal::shadow`].
     #[doc(hidden)]
     fn is_shadow(&self) -> bool {
         false

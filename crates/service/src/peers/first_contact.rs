@@ -1,4 +1,4 @@
-//! Holds the peers' Raft messages back until `member::lifecycle` has confirmed this member's ID.
+//! Holds the peers' Raft messages back until `member::internal::lifecycle` has confirmed this member's ID.
 //!
 //! It asks each peer in two ways: over HTTP, which etcd also serves, and by a note, which also works if only the peer can
 //! open connections.
@@ -112,7 +112,7 @@ impl Gate {
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// See [`member::lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
+    /// See [`member::internal::lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
     pub async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
         let mut others = node.cluster().members();
         others.retain(|member| member.id() != node.member_id());

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use api::{MemberId, Status};
 use bytes::Bytes;
-use config::{Config, Feature};
+use config::Config;
+use config::internal::Feature;
 use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, id};
-use member::join::{Admissions, Admit, describe};
-use member::lifecycle::{self, token_hash};
+use member::internal::lifecycle::{self, token_hash};
+use member::join::{Admissions, Admit};
 use member::repair::Files;
 use member::snapshot::Outgoing;
 use parking_lot::Mutex;
@@ -331,7 +332,13 @@ impl Healing {
         let is_absent = |member: &&Member| {
             member.id() != node.member_id() && member.name != applicant.name && node.active_since(member.id()).is_none()
         };
-        let absent: Vec<String> = node.cluster().members().iter().filter(is_absent).map(describe).collect();
+        let absent: Vec<String> = node
+            .cluster()
+            .members()
+            .iter()
+            .filter(is_absent)
+            .map(member::cluster::Member::describe)
+            .collect();
         if absent.is_empty() {
             return text(refusal);
         }

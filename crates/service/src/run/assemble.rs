@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use api::MemberId;
 use audit::Audit;
+use config::Config;
+use config::internal::Feature;
 use config::startup::Prepared;
-use config::{Config, Feature};
 use member::bootstrap::{self, FirstContact, Note, OpenError, Unconfirmed};
 use member::cluster::Cluster;
 use member::fitness;

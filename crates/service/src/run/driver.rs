@@ -1,4 +1,4 @@
-//! Drives `member::lifecycle`: starts and stops the member, and shows its state on the ports.
+//! Drives `member::internal::lifecycle`: starts and stops the member, and shows its state on the ports.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::{Pin, pin};
@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use config::InitialCluster;
+use config::internal::Feature;
 use config::startup::Prepared;
-use config::{Feature, InitialCluster};
 use http::{HeaderMap, HeaderValue};
 use member::bootstrap::OpenError;
-use member::lifecycle::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
+use member::internal::lifecycle::{
+    Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash,
+};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};

@@ -1,4 +1,4 @@
-//! Runs a member from its start to its end. `driver` follows the decisions of `member::lifecycle`.
+//! Runs a member from its start to its end. `driver` follows the decisions of `member::internal::lifecycle`.
 
 mod actions;
 mod assemble;
@@ -6,6 +6,7 @@ mod driver;
 mod listeners;
 mod open;
 mod running;
+pub(crate) mod supervised;
 mod waiting;
 
 use std::io;
@@ -71,22 +72,7 @@ pub enum Stage {
 /// Runs a member on this thread until `stop` completes. Its other threads may still be exiting when this returns. After a
 /// repair, it reports `Ready` again.
 pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, report: impl FnMut(Stage)) {
-    run_supervised(prepared, stop, &AtomicBool::new(false), report);
-}
-
-/// As [`run_until`]. It sets `is_healing` once the member has to repair itself or to join, so that a supervisor can
-/// allow more time for the start.
-pub fn run_supervised(
-    prepared: &Prepared,
-    stop: impl Future<Output = ()>,
-    is_healing: &AtomicBool,
-    mut report: impl FnMut(Stage),
-) {
-    let result = run_members(prepared, stop, is_healing, &mut report);
-    if let Err(error) = &result {
-        announce(&prepared.config, Peers::of(prepared), error.to_string());
-    }
-    report(Stage::Stopped(result));
+    supervised::run_supervised(prepared, stop, &AtomicBool::new(false), report);
 }
 
 fn run_members(

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use compat::url::Url;
+use config::internal::Feature;
 use config::startup::Prepared;
-use config::{Config, Feature, InitialCluster, discovery};
+use config::{Config, InitialCluster, discovery};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
-use member::lifecycle::Entry;
+use member::internal::lifecycle::Entry;
 use member::repair::{Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
@@ -156,7 +157,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
     let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
-    bootstrap::check_not_default_member(&member_config, &member, lists_others || discovers)?;
+    member::internal::check_not_default_member(&member_config, &member, lists_others || discovers)?;
     // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
     let is_unclean = member.backend.rebuilt_checksums().is_none()
         && member.initial_peers.is_empty()

@@ -1,4 +1,4 @@
-//! Drives `member::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
+//! Drives `member::internal::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
 //! fall between two of them.
 
 use std::time::Duration;
@@ -8,11 +8,11 @@ use api::{ClusterId, MemberId};
 use member::bootstrap::{self, ExistingCluster, FirstContact, OpenError, Unconfirmed, repair};
 use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
-use member::join::{Admissions, Admit};
-use member::lifecycle::{
+use member::internal::lifecycle::{
     Action, End, Entry, Event, Lifecycle, Observation, Offer, Part, Phase, Response, Settings, Status, Storage, Survey,
     Task, token_hash,
 };
+use member::join::{Admissions, Admit};
 use member::propose::Body;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;

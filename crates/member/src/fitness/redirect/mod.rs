@@ -54,13 +54,16 @@ const RETRY_RESERVE: Duration = Duration::from_millis(300);
 /// A client that cannot be held reconnects at once, so a GOAWAY for each of its calls would pile up connections.
 const GOAWAY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For how long a verdict must stand before clients and health checks may notice it; `None` if they never do. etcd only
-/// delays calls during a shorter stall.
-pub fn delay(verdict: Verdict, request_timeout: Duration, election: Duration) -> Option<Duration> {
-    match verdict {
-        Verdict::Stalled(Cause::Damaged) => Some(Duration::ZERO),
-        Verdict::Stalled(_) => Some(request_timeout.saturating_sub(STALL_ELECTIONS * election)),
-        Verdict::Fit | Verdict::Degraded(_) => None,
+impl Verdict {
+    /// For how long this verdict must stand before clients and health checks may notice it; `None` if they never do. etcd only
+    /// delays calls during a shorter stall.
+    #[doc(hidden)]
+    pub fn redirect_delay(self, request_timeout: Duration, election: Duration) -> Option<Duration> {
+        match self {
+            Verdict::Stalled(Cause::Damaged) => Some(Duration::ZERO),
+            Verdict::Stalled(_) => Some(request_timeout.saturating_sub(STALL_ELECTIONS * election)),
+            Verdict::Fit | Verdict::Degraded(_) => None,
+        }
     }
 }
 
@@ -319,6 +322,7 @@ impl Redirector {
     }
 
     /// Notes whether a new call is the retry of a refused one.
+    #[doc(hidden)]
     pub fn recognize(&mut self, now: Duration, connection: Connection, call: Call) {
         self.forget_refusals(now);
         let is_same = |deadline: Option<Duration>| match (deadline, call.deadline) {
@@ -354,6 +358,7 @@ impl Redirector {
     }
 
     /// As [`Redirector::reconsider`], for a call that would now fail here, as it does in etcd.
+    #[doc(hidden)]
     pub fn reconsider_failing(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
         self.decide(now, connection, call, now)
     }

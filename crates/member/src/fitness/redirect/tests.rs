@@ -195,7 +195,7 @@ fn only_a_connection_that_follows_a_goaway_is_held() {
 #[test]
 fn only_a_stall_that_outlasts_the_request_timeout_or_damage_is_noticed() {
     let verdicts = [Verdict::Fit, Verdict::Degraded(Cause::SlowDisk), STALLED, DAMAGED];
-    let delays = verdicts.map(|verdict| delay(verdict, ms(7000), ms(1000)));
+    let delays = verdicts.map(|verdict| verdict.redirect_delay(ms(7000), ms(1000)));
     assert_eq!(delays, [None, None, Some(ms(5000)), Some(ms(0))]);
 }
 

@@ -30,7 +30,7 @@ use member::cluster::Version;
 use member::driver::{self, ApplyCommand};
 use member::duties::VersionMonitor;
 use member::handles::Handles;
-use member::lease_call;
+use member::internal::lease_call;
 use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
 use member::removal::RemovalDetector;

@@ -1,0 +1,3 @@
+//! For Quorate's other crates only. No release promises these items.
+
+pub use crate::checksums::unverified_marker;

@@ -1,0 +1,10 @@
+//! For Quorate's other crates only. No release promises these items.
+
+pub use crate::evidence::{Identity, PeerAccess, PeerPort};
+
+/// Begins the error of an HTTP request to a process that has no running member. Its reason follows.
+pub const WAITING: &str = "no member runs there yet: ";
+
+pub mod stopping {
+    pub use crate::stopping::*;
+}

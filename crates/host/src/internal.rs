@@ -1,0 +1,13 @@
+//! For Quorate's other crates only. No release promises these items.
+
+use std::io;
+
+pub use world::internal::survive_read_errors;
+
+/// Asks systemd to wait at least this much longer for the startup. Returns as [`crate::notify_ready`].
+///
+/// # Errors
+/// As [`crate::notify_ready`].
+pub fn extend_start_timeout(time: std::time::Duration) -> io::Result<bool> {
+    crate::notify_manager(format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()).as_bytes())
+}

@@ -1,0 +1,17 @@
+//! For Quorate's other crates only. No release promises these items.
+
+pub use crate::admission::mixed::Precheck;
+pub use crate::bootstrap::default_member::check_not_default_member;
+pub use crate::fitness::limiter::OUTAGE_ELECTIONS;
+
+pub mod lease_call {
+    pub use crate::lease_call::*;
+}
+
+pub mod lifecycle {
+    pub use crate::lifecycle::*;
+}
+
+pub mod shadow {
+    pub use crate::shadow::*;
+}
