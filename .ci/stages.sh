@@ -2,7 +2,7 @@
 #
 #   stage NAME TIER LANE DESCRIPTION INPUTS REQUIREMENTS TOOLS
 #
-# TIER          the first tier that includes the stage: smoke, default or release
+# TIER          the first tier that includes the stage: quick, smoke, default or release
 # LANE          build: compiles what other stages wait for; idle: needs only CPU time; test: mostly waits;
 #               alone: judges timing, so no stage of those lanes may run; spare: computes without syncs or timeouts, on
 #               the CPU time that all other stages leave
@@ -27,6 +27,8 @@ artifacts=$work/artifacts
 # The test tools: Rust's from the test build, and the Go commands.
 tool=$work/tools
 export QUORATE_CLUSTER=$tool/cluster
+test_targets=()
+[[ $tier != quick ]] || test_targets=(--lib --test=house)
 
 # Without --foreground, the command would leave the stage's process group, which .ci/run stops on exit.
 timeout() { command timeout --foreground "$@"; }
@@ -48,10 +50,10 @@ from_conda() { # NAME
 
 # Lints
 
-stage format smoke test "rustfmt" "" "" "cargo"
+stage format quick test "rustfmt" "" "" "cargo"
 stage_format() { cargo fmt --all --check; }
 
-stage lint smoke test "shellcheck, ruff and mypy" "" "" "python3 shellcheck"
+stage lint quick test "shellcheck, ruff and mypy" "" "" "python3 shellcheck"
 stage_lint() { PATH=$cache/lint/bin:$PATH .ci/lint scripts; }
 
 stage workflow default test "actionlint" "" "conda" "shellcheck"
@@ -68,8 +70,12 @@ stage_deny() {
 }
 
 # First in its lane, because it holds Cargo's lock on target/debug, which the test build needs later.
-stage clippy smoke idle "clippy, with warnings as errors" "" "" "$rust protoc"
+stage clippy quick idle "clippy, with warnings as errors" "" "" "$rust protoc"
 stage_clippy() { cargo clippy --workspace --all-targets --locked -- -D warnings; }
+
+# It reuses most of what clippy has compiled, and needs the same lock.
+stage api default idle "public Rust items: none has disappeared, and new ones are internal" "" "" "$rust python3"
+stage_api() { tests/suites/api/check; }
 
 # Builds
 
@@ -96,8 +102,8 @@ stage_binaries() {
 stage etcd37 default build "etcd 3.7" "" "" "go"
 stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
-stage test-build smoke build "the build of cargo test" "" "" "$rust"
-stage_test_build() { cargo test --locked --no-run; }
+stage test-build quick build "the build of cargo test" "" "" "$rust"
+stage_test_build() { cargo test --locked --no-run "${test_targets[@]}"; }
 
 # Selecting a test gives these builds the features of the test build, so that they reuse its crates.
 stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "test-build" "" "$rust protoc"
@@ -119,8 +125,8 @@ stage_etcd36() { tests/harness/reference/build "$cache/etcd-3.6" 3.6; }
 # Rust tests
 
 # Their clusters elect a leader after a second of silence, which other stages' compilers and syncs can cause.
-stage test smoke alone "cargo test, as in the README" "test-build" "" "$rust openssl"
-stage_test() { cargo test --locked --no-fail-fast; }
+stage test quick alone "cargo test, as in the README; in the quick tier, only the unit tests" "test-build" "" "$rust openssl"
+stage_test() { cargo test --locked --no-fail-fast "${test_targets[@]}"; }
 
 stage long-tests default alone "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
 stage_long_tests() {
@@ -369,12 +375,9 @@ stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
 
 # Only before a release
 
-stage api release build "no released public item has disappeared; quorate builds alone" "" "" "$rust python3"
-stage_api() {
-  export CARGO_TARGET_DIR=$cache/api
-  tests/suites/api/check
-  cargo check --locked --package quorate
-}
+# In a build of the workspace, other crates can enable a feature that this one forgets.
+stage library release build "quorate builds alone" "" "" "$rust"
+stage_library() { cargo check --locked --package quorate --target-dir "$cache/library"; }
 
 stage previous release build "the previous release" "" "history" "$rust git"
 stage_previous() {
