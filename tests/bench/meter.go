@@ -126,6 +126,7 @@ func (u *meter) stop() []figure {
 		{"idle CPU (cores)", (after.idle - u.before.idle) / seconds},
 		{"peak anonymous memory (MiB)", slices.Max(u.peakMiB)},
 		{"largest database (MB)", u.databaseMB}, {"largest data directory (MB)", u.directoryMB},
+		{"database at the end (MB)", u.leader.metric("etcd_mvcc_db_total_size_in_bytes") / 1e6},
 		{"sent by the leader (MB/s)", (after.sentMB - u.before.sentMB) / seconds},
 		{"longest scrape (ms)", slices.Max(u.scrapes.milliseconds)},
 		{"time in database commits (%)", 100 * (after.commits - u.before.commits) / seconds},

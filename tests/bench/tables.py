@@ -28,6 +28,8 @@ LOAD_FIGURES = [
     "compactions",
     "longest compaction (s)",
     "checksum rewrites",
+    "largest database (MB)",
+    "database at the end (MB)",
     "lost leases",
     "elections",
     "step asides",
