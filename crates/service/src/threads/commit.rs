@@ -217,6 +217,11 @@ impl CommitThread {
                     std::thread::sleep(pause);
                     pause *= 2;
                 }
+                Ok(step) if step.held => {
+                    let message =
+                        "a snapshot or a long read still uses some pages; their space can be reclaimed after it ends";
+                    break log::warn(message, &db_sizes(&self.node));
+                }
                 Ok(step) if step.done => break,
                 Ok(_) => {}
                 Err(error) => fatal("failed to defragment the database", &error),
