@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use api::Revision;
-use backend::{Batch, Bucket, KeyReader, RecordSum, schema};
+use backend::{Backend, Batch, Bucket, KeyReader, RecordSum, schema};
 use world::fail;
 
 use crate::MvccError;
@@ -27,6 +27,42 @@ const INDEX_SLICES: usize = 20;
 /// A database slice ends at `--compaction-batch-limit` deletes, or after this many times more records. A record that
 /// stays costs no I/O, and in a large database most do.
 const RECORDS_PER_DELETE: usize = 10;
+
+/// Estimates the space that the commit of the pending deletes needs.
+///
+/// A commit copies the surviving records of each leaf that it changes, and the old leaves become free only two commits
+/// later. A database has few free pages just before its compaction, so a commit of thousands of deletes would grow the
+/// file, and could exceed the quota.
+#[derive(Default)]
+struct Rewrites {
+    bytes: u64,
+    /// The size of the records that have been kept since the last delete, and of the largest of them.
+    kept_bytes: u64,
+    largest_kept: u64,
+}
+
+impl Rewrites {
+    const PAGE_BYTES: u64 = 4096;
+    const MIN_LIMIT_BYTES: u64 = 512 << 10;
+
+    /// Three commits of this size fit the free pages, or else grow the file by about 1%.
+    fn limit(backend: &Backend) -> u64 {
+        let free = backend.size().saturating_sub(backend.size_in_use());
+        (free / 4).max(backend.size() / 256).max(Rewrites::MIN_LIMIT_BYTES)
+    }
+
+    fn keep(&mut self, record: &RecordSum) {
+        self.kept_bytes += u64::from(record.len);
+        self.largest_kept = self.largest_kept.max(u64::from(record.len));
+    }
+
+    /// Of a long series of kept records, only those at its two ends share a leaf with a deleted one.
+    fn delete(&mut self) {
+        self.bytes += self.kept_bytes.min(Rewrites::PAGE_BYTES + 2 * self.largest_kept);
+        self.kept_bytes = 0;
+        self.largest_kept = 0;
+    }
+}
 
 /// The result of [`CompactJob::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +89,8 @@ pub struct CompactJob {
     deleted: u64,
     /// Whether any key exists at `revision`.
     has_keys: bool,
+    rewrites: Rewrites,
+    needs_commit: bool,
 }
 
 enum Phase {
@@ -74,6 +112,8 @@ impl CompactJob {
             phase: Phase::Waiting,
             deleted: 0,
             has_keys: false,
+            rewrites: Rewrites::default(),
+            needs_commit: false,
         }
     }
 
@@ -90,6 +130,13 @@ impl CompactJob {
     /// Whether the next step compacts the key index. The database comes after it.
     pub fn is_in_index(&self) -> bool {
         matches!(self.phase, Phase::Waiting | Phase::Index(_))
+    }
+
+    /// Whether the caller should wait for a commit before the next step. A larger commit would grow the file, or delay
+    /// others that wait for it.
+    #[doc(hidden)]
+    pub fn needs_commit(&self) -> bool {
+        self.needs_commit || self.core.backend.should_commit()
     }
 
     /// Compacts the next slice. In the database phase, this appends a batch of deletes to the backend.
@@ -139,14 +186,21 @@ impl CompactJob {
         let max_records = self.batch_limit.saturating_mul(RECORDS_PER_DELETE);
         let records = view.record_sums(from, Revision::new(self.revision + 1, 0), max_records)?;
         let (mut obsolete, mut next) = (Vec::new(), None);
+        if std::mem::take(&mut self.needs_commit) {
+            self.rewrites = Rewrites::default();
+        }
+        let rewrite_limit = Rewrites::limit(&self.core.backend);
         for (count, record) in (1..).zip(&records) {
             hasher.add_sum(record);
             if keep.contains(record.at.revision) {
                 self.has_keys |= !record.at.tombstone;
+                self.rewrites.keep(record);
             } else {
                 obsolete.push(*record);
+                self.rewrites.delete();
+                self.needs_commit = self.rewrites.bytes >= rewrite_limit;
             }
-            if obsolete.len() == self.batch_limit || count == max_records {
+            if self.needs_commit || obsolete.len() == self.batch_limit || count == max_records {
                 next = Some(Revision::new(record.at.revision.main, record.at.revision.sub + 1));
                 break;
             }

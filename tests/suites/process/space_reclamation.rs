@@ -77,6 +77,40 @@ async fn reclaimed_space_stays_allocated_until_an_operator_defragments() {
     assert!(file().blocks() * 512 < 4 << 20, "{} blocks", file().blocks());
 }
 
+/// Two of these values share a leaf, so the compaction copies one for each that it deletes.
+#[tokio::test]
+async fn a_compaction_hardly_grows_the_database() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = MemberSpec::new(dir.path()).with(&["--auto-defrag=false"]).start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    for batch in 0..50 {
+        let operation = |n: usize| {
+            let request = pb::PutRequest {
+                // Each transaction overwrites every second key of the one before.
+                key: Bytes::from(format!("{}/{n}", batch * (n % 2))),
+                value: vec![1; 10_000].into(),
+                ..Default::default()
+            };
+            pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestPut(request)),
+            }
+        };
+        let txn = pb::TxnRequest {
+            success: (0..100).map(operation).collect(),
+            ..Default::default()
+        };
+        let _: pb::TxnResponse = call(&client, "/etcdserverpb.KV/Txn", &txn).await.expect("a transaction");
+    }
+    let size_after_compaction = async |revision: u64| {
+        call_json(&client, "KV/Compact", &json!({"revision": revision, "physical": true}), None).await;
+        let status = call::<pb::StatusResponse>(&client, "/etcdserverpb.Maintenance/Status", &pb::StatusRequest {});
+        status.await.expect("a status").db_size
+    };
+    let before = size_after_compaction(1).await;
+    let after = size_after_compaction(51).await;
+    assert!(after < before + before / 20, "{before} bytes have grown to {after}");
+}
+
 /// `Hash` waits for a commit, as the applier does when it is too far ahead of the database.
 #[tokio::test]
 async fn a_manual_defragmentation_delays_neither_a_commit_nor_a_stop() {

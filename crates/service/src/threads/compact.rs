@@ -88,7 +88,9 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
             pauses.observe(slice.elapsed().as_secs_f64() * 1e3);
             match step {
                 Ok(mvcc::Step::More) => {
-                    wait_for_commit_if_full(node);
+                    if compaction.job.needs_commit() {
+                        wait_for_commit(node);
+                    }
                     let current_activity = activity(node);
                     if current_activity != last_activity {
                         last_activity = current_activity;
@@ -123,11 +125,9 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
     }
 }
 
-/// Waits for a commit once a full batch of deletes is pending. A larger batch would lengthen commits that others wait
-/// for.
-fn wait_for_commit_if_full(node: &Node) {
+fn wait_for_commit(node: &Node) {
     let (done, committed) = oneshot::channel();
-    if node.backend().should_commit() && node.committer().send(CommitCommand::Commit(done)).is_ok() {
+    if node.committer().send(CommitCommand::Commit(done)).is_ok() {
         let _ = committed.blocking_recv();
     }
 }
