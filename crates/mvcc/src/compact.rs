@@ -45,10 +45,10 @@ impl Rewrites {
     const PAGE_BYTES: u64 = 4096;
     const MIN_LIMIT_BYTES: u64 = 512 << 10;
 
-    /// Three commits of this size fit the free pages, or else grow the file by about 1%.
+    /// Three commits of this size grow the file by about 2%. Free pages do not raise the limit, because they can be too
+    /// scattered to hold large values.
     fn limit(backend: &Backend) -> u64 {
-        let free = backend.size().saturating_sub(backend.size_in_use());
-        (free / 4).max(backend.size() / 256).max(Rewrites::MIN_LIMIT_BYTES)
+        (backend.size() / 128).max(Rewrites::MIN_LIMIT_BYTES)
     }
 
     fn keep(&mut self, record: &RecordSum) {
