@@ -35,6 +35,8 @@ const SPARE_DIVISOR: u64 = 256;
 pub(crate) const PATH_PAGES: u64 = 6;
 /// Under load, the file can refill as fast as it shrinks. Reclaiming stops after this many plans without progress.
 const MAX_STALLED_PLANS: u32 = 3;
+/// Ordinary reads can pin the pages of the last few steps, which is no reason to stop.
+const MIN_PINNED_PAGES: u64 = 2048;
 /// A step examines about this much of the file. With a cold cache, that can be a thousand separate reads.
 pub(crate) const MAX_READ_BYTES: usize = 4 << 20;
 /// A step truncates at most this much, because the file system frees each block and cached page before it returns.
@@ -93,6 +95,18 @@ impl Db {
         if let Some(reason) = &tx.writer.poisoned {
             let (path, reason) = (self.handle.path.clone(), reason.clone());
             return Err(CommitError::Poisoned { path, reason });
+        }
+        // While a snapshot reads an earlier commit, each move takes free pages and frees none. Writes need the rest, or
+        // they would grow the file.
+        let freelist = &tx.writer.freelist;
+        if freelist.is_held() && freelist.pending_pages() > freelist.free_pages().max(MIN_PINNED_PAGES) {
+            tx.writer.plan = None;
+            tx.writer.merge_cursor = MergeCursor::default();
+            return Ok(Reclaimed {
+                done: true,
+                held: true,
+                ..Reclaimed::default()
+            });
         }
         let max_pages = max_pages as u64;
         if !tx.writer.merge_cursor.done {

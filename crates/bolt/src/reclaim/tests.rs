@@ -123,3 +123,14 @@ fn branch_keys_out_of_order_end_the_merge() {
         db.handle.file.write_at(&key, offset).unwrap();
     }
 }
+
+#[test]
+fn a_long_reader_does_not_make_it_use_up_the_free_pages() {
+    let db = fragmented(4_000, |_| 10_000, |n| n < 2_000);
+    let last_step = || (0..1000).map(|_| db.reclaim(128).unwrap()).find(|step| step.done).unwrap();
+    let reader = db.begin_read();
+    assert!(last_step().held);
+    assert!(db.free_bytes() > db.size() / 5, "{} bytes are free", db.free_bytes());
+    drop(reader);
+    assert!(!last_step().held && db.size() < 21 << 20);
+}

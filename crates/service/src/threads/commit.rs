@@ -16,7 +16,7 @@ use bytes::Bytes;
 use compat::sizes;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use member::maintenance::commits::CommitPacer;
-use member::maintenance::defrag::AutoDefrag;
+use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
 use member::replicate::Input;
 use member::snapshot::{DiskSnapshot, Outgoing};
 use telemetry::log::{self, Field, display, field};
@@ -217,7 +217,7 @@ impl CommitThread {
                     std::thread::sleep(pause);
                     pause *= 2;
                 }
-                Ok(step) if step.held => {
+                Ok(step) if step.held && self.has_much_unused_space() => {
                     let message =
                         "a snapshot or a long read still uses some pages; their space can be reclaimed after it ends";
                     break log::warn(message, &db_sizes(&self.node));
@@ -265,6 +265,12 @@ impl CommitThread {
             let _ = caller.send(());
         }
         ControlFlow::Continue(())
+    }
+
+    /// Any read can pin a few pages of a file that is packed.
+    fn has_much_unused_space(&self) -> bool {
+        let backend = self.node.backend();
+        backend.size().saturating_sub(backend.live_size()) > MIN_FREE_BYTES.max(backend.size() / 64)
     }
 
     fn snapshot(&mut self, snapshot: &DiskSnapshot) {
