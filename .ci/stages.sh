@@ -73,10 +73,6 @@ stage_deny() {
 stage clippy quick idle "clippy, with warnings as errors" "" "" "$rust protoc"
 stage_clippy() { cargo clippy --workspace --all-targets --locked -- -D warnings; }
 
-# It reuses most of what clippy has compiled, and needs the same lock.
-stage api default idle "public Rust items: none has disappeared, and new ones are internal" "" "" "$rust python3"
-stage_api() { tests/suites/api/check; }
-
 # Builds
 
 stage go-tools default build "the test commands that are written in Go" "" "" "go"
@@ -101,6 +97,10 @@ stage_binaries() {
 
 stage etcd37 default build "etcd 3.7" "" "" "go"
 stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
+
+# It holds Cargo's lock on target/debug. At a lower priority, or later, it would keep other stages waiting for that.
+stage api default build "public Rust items: none has disappeared, and new ones are internal" "" "" "$rust python3"
+stage_api() { tests/suites/api/check; }
 
 stage test-build quick build "the build of cargo test" "" "" "$rust"
 stage_test_build() { cargo test --locked --no-run "${test_targets[@]}"; }
