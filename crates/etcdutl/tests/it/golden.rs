@@ -175,11 +175,11 @@ fn output_matches_the_golden_files() {
     fs::write(dir.join("snap.db"), gunzip("golden/etcdutl-snap.db.gz")).unwrap();
     restore(&disk(), &restore_request(&dir.join("snap.db"), &dir.join("m0")), log::nowhere).unwrap();
     let read = |name: &str| fs::read_to_string(data(name)).unwrap();
-    let steps = read("../golden/etcdutl.jsonl");
+    let steps = read("../suites/golden/etcdutl.jsonl");
     let steps = steps.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let steps: HashMap<String, Value> = steps.map(|step| (step["id"].as_str().unwrap().to_owned(), step)).collect();
     let (mut section, mut count, mut steps_run, mut mismatches) = ("top".to_owned(), 0, 0, Vec::new());
-    for text in read("../golden/scripts/etcdutl.txt")
+    for text in read("../suites/golden/scripts/etcdutl.txt")
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
