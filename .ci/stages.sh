@@ -69,9 +69,12 @@ stage_deny() {
   cargo deny --offline check --hide-inclusion-graph licenses bans sources
 }
 
-# First in its lane, because it holds Cargo's lock on target/debug, which the test build needs later.
-stage clippy quick idle "clippy, with warnings as errors" "" "" "$rust protoc"
-stage_clippy() { cargo clippy --workspace --all-targets --locked -- -D warnings; }
+# These two share a target directory of their own, so that no build waits for Cargo's lock while they wait for the CPU.
+stage clippy quick spare "clippy, with warnings as errors" "" "" "$rust protoc"
+stage_clippy() { CARGO_TARGET_DIR=$cache/check cargo clippy --workspace --all-targets --locked -- -D warnings; }
+
+stage api default spare "public Rust items: none has disappeared, and new ones are internal" "clippy" "" "$rust python3"
+stage_api() { CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
 
 # Builds
 
@@ -98,10 +101,6 @@ stage_binaries() {
 stage etcd37 default build "etcd 3.7" "" "" "go"
 stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
-# It holds Cargo's lock on target/debug. At a lower priority, or later, it would keep other stages waiting for that.
-stage api default build "public Rust items: none has disappeared, and new ones are internal" "" "" "$rust python3"
-stage_api() { tests/suites/api/check; }
-
 stage test-build quick build "the build of cargo test" "" "" "$rust"
 stage_test_build() { cargo test --locked --no-run "${test_targets[@]}"; }
 
@@ -115,7 +114,7 @@ stage_tools() {
   cargo build --locked --workspace --exclude=xtask --test=house --bin={embedded,interop}
   cp target/debug/embedded "$tool/"
   cp target/debug/interop "$tool/rust-client"
-  # A stage in the lane `spare` must not run Cargo: it would hold Cargo's lock while it waits for the CPU.
+  # A stage in the lane `spare` must not run Cargo here: it would hold this build's lock while it waits for the CPU.
   cp "$(cargo test --locked --no-run --test cluster 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$/\1/p')" "$tool/sim-tests"
 }
 
@@ -203,7 +202,7 @@ stage fuzz default test "fuzzing of parsers" "tools" "" ""
 stage_fuzz() { "$tool/fuzz" all --seed 1 --iterations 300; }
 
 # With its own target directory, it keeps no test waiting for Cargo's lock.
-stage codegen default idle "generated code matches proto/" "" "" "$rust"
+stage codegen default spare "generated code matches proto/" "" "" "$rust"
 stage_codegen() { cargo run --locked --quiet --package xtask --target-dir "$cache/xtask" -- codegen --check; }
 
 stage vet default idle "go vet" "go-tools" "" "go"
@@ -229,10 +228,10 @@ stage_trial() {
   timeout 400 tests/suites/interop/trial "$bin" "$go36"
 }
 
-stage shadow default test "faults of a shadow beside etcd 3.5 and 3.7; in a release, also 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
+stage shadow default test "faults of a shadow beside etcd 3.7; in a release, also 3.5 and 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
-  local reference pid pids=() references=("$go35" "$go37")
-  [[ $tier != release ]] || references+=("$go36")
+  local reference pid pids=() references=("$go37")
+  [[ $tier != release ]] || references+=("$go35" "$go36")
   for reference in "${references[@]}"; do
     timeout 400 "$tool/shadow" -ours "$bin" -etcd "$reference" & pids+=($!)
   done
@@ -370,9 +369,6 @@ stage_chart() {
 stage chart-steps default test "the chart's hook and init container, on real members" "binaries go-tools" "offline" "python3"
 stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 
-stage lab default alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
-stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
-
 # Only before a release
 
 # In a build of the workspace, other crates can enable a feature that this one forgets.
@@ -451,6 +447,9 @@ stage_arm64_tests() {
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu" \
     filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
 }
+
+stage lab release alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
+stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
 
 stage lab-deploy release alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
 stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
