@@ -86,4 +86,4 @@ fi
 systemctl enable --quiet etcd
 # A member is ready only once its cluster has a quorum.
 systemctl start --no-block etcd
-echo "Started $name. It serves clients once most members run. Its log: journalctl -u etcd"
+echo "Started $name. It is ready once most members run. Its log: journalctl -u etcd"
