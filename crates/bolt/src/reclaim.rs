@@ -62,6 +62,10 @@ pub(crate) struct Plan {
     unlisted: Range<PageId>,
     /// The next pages to relocate. They are popped largest first, then in descending page order.
     victims: Vec<Occupant>,
+    /// The victims of the current step.
+    moving: Vec<Occupant>,
+    /// This many of the next victims get a step each, because they did not fit together.
+    singly: usize,
     /// A page that could not be moved. Moving lower pages is then pointless.
     blocked: PageId,
     /// The page for which the last step cleared a window.
@@ -128,6 +132,13 @@ impl Db {
         if moved == 0 {
             tx.rollback();
         } else if tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_none() {
+            if plan.moving.len() > 1 {
+                // Each had room, but they may all have counted on the same free run.
+                plan.singly = plan.moving.len();
+                plan.victims.extend(plan.moving.drain(..).rev());
+                self.writer.lock().plan = Some(plan);
+                return Ok(Reclaimed::default());
+            }
             // The copied paths need more free pages than there are.
             plan.victims.clear();
             plan.unlisted = 0..0;
@@ -262,6 +273,7 @@ impl WriteTx<'_> {
     /// Dirties the paths to the next victims, as far as there are free pages below them. Returns their page count, and
     /// a run that the commit must not allocate from.
     fn move_pages(&mut self, plan: &mut Plan, max_pages: u64) -> Result<(u64, Run), PageError> {
+        plan.moving.clear();
         let mut moved = 0;
         let mut room = self.writer.freelist.free_pages();
         while moved < max_pages
@@ -273,12 +285,15 @@ impl WriteTx<'_> {
             }
             let need = victim.run.len;
             if room >= need + PATH_PAGES && self.writer.freelist.has_room_below(need, victim.run.start, Run::NONE) {
-                if self.touch(&victim)? {
-                    moved += need;
-                    room -= need + PATH_PAGES;
+                if !self.touch(&victim)? {
+                    continue;
                 }
-                if cleared {
-                    // Move it alone, so that no other page takes the cleared window.
+                moved += need;
+                room -= need + PATH_PAGES;
+                plan.moving.push(victim);
+                // No other page may take a window that was cleared for this one.
+                if cleared || plan.singly > 0 {
+                    plan.singly = plan.singly.saturating_sub(1);
                     break;
                 }
             } else if moved > 0 {

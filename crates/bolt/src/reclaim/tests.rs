@@ -134,3 +134,16 @@ fn a_long_reader_does_not_make_it_use_up_the_free_pages() {
     drop(reader);
     assert!(!last_step().held && db.size() < 21 << 20);
 }
+
+/// Half of the file is free, but in short runs. Each large value at its end fits into the one long run, but not all do.
+#[test]
+fn large_values_that_compete_for_one_run_do_not_end_it() {
+    for large in [10_000, 20_000, 60_000] {
+        let value_len = |n| if (2..1_002).contains(&n) { 5_000 } else { large };
+        let db = fragmented(1_012, value_len, |n| n < 2 || (n < 1_000 && n % 4 < 2));
+        assert!((0..1000).any(|_| db.reclaim(128).unwrap().done));
+        assert!(db.begin_read().check().is_clean());
+        let (free, size) = (db.free_bytes(), db.size());
+        assert!(free < size / 20, "{free} of {size} bytes are free with values of {large}");
+    }
+}
