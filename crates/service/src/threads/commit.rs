@@ -44,7 +44,7 @@ pub(super) struct CommitThread {
 /// The pages that one defragmentation step moves between two commits.
 const RECLAIM_PAGES: usize = 512;
 
-/// A defragmentation waits for read views that pin pages only until this long after its start.
+/// A defragmentation waits this long for read views that pin pages, from when they first stop it.
 const READER_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The size of the chunks in which a snapshot is passed to the transport, which buffers a few of them.
@@ -210,10 +210,13 @@ impl CommitThread {
         // Pages are free only once their deletion is committed.
         self.commit();
         let mut pause = Duration::from_millis(5);
+        let mut held_since = None;
         loop {
             match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
                 // Most read views close quickly, so a short wait reclaims their pages in this run.
-                Ok(step) if step.held && started.elapsed() < READER_WAIT_TIMEOUT => {
+                Ok(step)
+                    if step.held && held_since.get_or_insert_with(Instant::now).elapsed() < READER_WAIT_TIMEOUT =>
+                {
                     std::thread::sleep(pause);
                     pause *= 2;
                 }
