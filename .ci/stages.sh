@@ -284,9 +284,19 @@ stage_encodings() {
 stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_manual() {
+  tests/suites/handbook/samples coverage
   timeout 120 tests/suites/handbook/readme "$bin"
   timeout 300 tests/suites/handbook/operate "$artifacts"
   timeout 300 tests/suites/packaging/kubernetes "$bin"
+}
+
+# The samples show the doctor without findings, and it would report the load of other stages.
+stage guides default alone "the other guides, and their sample output" "packages etcd36" "root mount netns ptrace" \
+  "python3 ip jq curl pgrep strace"
+stage_guides() {
+  timeout 600 tests/suites/handbook/trial "$artifacts" "$go36" >"$work/trial.log" 2>&1 &
+  timeout 600 tests/suites/handbook/guides "$artifacts"
+  wait $! || { cat "$work/trial.log"; return 1; }
 }
 
 stage console default test "the web console in Chromium" "binaries go-tools" "" "node npm chromium"

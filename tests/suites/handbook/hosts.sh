@@ -56,7 +56,7 @@ on() { # HOST COMMAND [EXPECTED...]: types a command there, which must succeed a
   printf '\n[%s] $ %s\n' "$1" "$2"
   local code=0 said expected
   said=$(try "$1" "$2") || code=$?
-  [[ -z $said ]] || printf '%s\n' "$said"
+  [[ -z $said ]] || printf '%s\n' "$said" | tee -a "${transcript:-/dev/null}"
   ((code == 0)) || fail "it ended with $code"
   for expected in "${@:3}"; do grep -qE -- "$expected" <<<"$said" || fail "it did not say: $expected"; done
 }
@@ -67,7 +67,8 @@ await() { # HOST COMMAND [EXPECTED]: the same, typed again until it is so, for a
     ((SECONDS < until)) || { printf '\n[%s] $ %s\n%s\n' "$1" "$2" "$said"; fail "for a minute it did not say: ${3:-that it succeeded}"; }
     sleep 0.2
   done
-  printf '\n[%s] $ %s\n%s\n' "$1" "$2" "$said"
+  printf '\n[%s] $ %s\n' "$1" "$2"
+  printf '%s\n' "$said" | tee -a "${transcript:-/dev/null}"
 }
 
 start() { # HOST COMMAND: starts a member there

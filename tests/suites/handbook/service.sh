@@ -10,6 +10,26 @@ block() { # PAGE HEADING NUMBER: a block of commands below a heading
     inside && here && count == wanted' "$1" | grep . || fail "$1 has no commands number $3 below '$2'"
 }
 
+guide() { find "$handbook"/../../../docs/{getting-started,operating} -name "$1.md"; } # NAME
+steps() { block "$(guide "$1")" "$2" "$3"; }                                          # GUIDE HEADING NUMBER
+setting() { grep -m 1 "^$2=" "$(guide "$1")"; }                                       # GUIDE VARIABLE
+
+# Runs COMMAND. What its calls of `on` and `await` print must match the sample that follows this block of the guide.
+shows() { # GUIDE HEADING NUMBER COMMAND...
+  local transcript
+  transcript=$(mktemp -p "$HANDBOOK_FOLDER")
+  "${@:4}"
+  "$handbook/samples" compare "$1" "$2" "$3" <"$transcript" || fail "the output differs from the guide"
+}
+
+# Runs a block of a guide, and compares the output with its sample. With EXPECTED, it first repeats the block until that appears.
+follow() { # HOST GUIDE HEADING NUMBER [EXPECTED]
+  local commands run=on
+  commands=$(steps "$2" "$3" "$4")
+  (($# == 4)) || run=await
+  shows "$2" "$3" "$4" "$run" "$1" "set -e; $commands" "${@:5}"
+}
+
 own() { # NUMBER: the first host's words as another one has them; who is in the cluster is the same everywhere
   sed "s|etcd1=https://192\.168\.1\.11|FIRST|g; s/192\.168\.1\.11/192.168.1.1$1/g; s/=etcd1\b/=etcd$1/g; s|FIRST|etcd1=https://192.168.1.11|g"
 }
@@ -24,7 +44,8 @@ serve_as_systemd() { # HOST FOLDER: /usr/local/bin is that folder there, with wh
   install "$handbook/systemctl" "$2"
   # shellcheck disable=SC2016
   printf '#!/bin/sh\nexec "$@"\n' >"$2/sudo"
-  chmod +x "$2/sudo"
+  printf '#!/bin/sh\nexec cat /etc/etcd/log\n' >"$2/journalctl"
+  chmod +x "$2"/{sudo,journalctl}
 }
 
 # Gives the host a private layer over each directory that apt and dpkg write to, and makes it look as if systemd ran there.
@@ -57,15 +78,15 @@ prepare_for_packages() { # HOST
 }
 
 install_package() { # RELEASE HOST...: follows Install with the files of packaging/release, and then does what a reboot would
-  local host pid pids=() verify install page=$handbook/../../../docs/getting-started/install.md
-  verify=$(block "$page" Install 1)
-  install=$(block "$page" "Debian package" 1)
+  local host pid pids=() verify install
+  verify=$(steps install Install 1)
+  install=$(steps install "Debian package" 1)
   mkdir /mnt/release
   cp "$1"/{SHA256SUMS,etcd-server_*.deb} /mnt/release
   for host in "${@:2}"; do
     {
       prepare_for_packages "$host"
-      on "$host" "set -e; cd /mnt/release; $verify; $install" "Setting up etcd-server"
+      shows install "Debian package" 1 on "$host" "set -e; cd /mnt/release; $verify; $install" "Setting up etcd-server"
     } &
     pids+=($!)
   done
@@ -75,7 +96,12 @@ install_package() { # RELEASE HOST...: follows Install with the files of packagi
   for host in "${@:2}"; do on "$host" "if systemctl is-enabled etcd; then systemctl start etcd; fi"; done
 }
 
-deploy_step() { block "$handbook/../../../docs/getting-started/deploy.md" "Create the cluster" "$1"; } # NUMBER
+deploy_step() { steps deploy "Create the cluster" "$1"; } # NUMBER
+
+use_admin_certificate() { # HOST...
+  local host
+  for host; do inside "$host" tee /etc/etcd/client.env <<<"cd /mnt; . prod/clients/admin/etcdctl.env" >/dev/null; done
+}
 
 # Runs a page's commands in /mnt, as the operator's own machine would. /mnt/home is the home directory on every host.
 # shellcheck disable=SC2317 # The commands call these functions.
