@@ -294,9 +294,8 @@ stage_manual() {
 stage guides default alone "the other guides, and their sample output" "packages etcd36" "root mount netns ptrace" \
   "python3 ip jq curl pgrep strace"
 stage_guides() {
-  timeout 600 tests/suites/handbook/trial "$artifacts" "$go36" >"$work/trial.log" 2>&1 &
+  timeout 600 tests/suites/handbook/trial "$artifacts" "$go36"
   timeout 600 tests/suites/handbook/guides "$artifacts"
-  wait $! || { cat "$work/trial.log"; return 1; }
 }
 
 stage console default test "the web console in Chromium" "binaries go-tools" "" "node npm chromium"

@@ -9,7 +9,7 @@ enter_sandbox() { # starts the calling script again, inside
   [[ $(id -u) == 0 ]] || { echo "the story makes network namespaces: it must be told as root"; exit 1; }
   folder=$(mktemp -d)
   trap 'rm -rf "$folder"' EXIT
-  HANDBOOK_FOLDER=$folder setpriv --pdeathsig KILL -- unshare --net --mount --pid --fork --kill-child=KILL --mount-proc -- "$0" "$@"
+  TZ=UTC LC_ALL=C.UTF-8 HANDBOOK_FOLDER=$folder setpriv --pdeathsig KILL -- unshare --net --mount --pid --fork --kill-child=KILL --mount-proc -- "$0" "$@"
   exit
 }
 

@@ -7,7 +7,10 @@ block() { # PAGE HEADING NUMBER: a block of commands below a heading
   awk -v heading="$2" -v wanted="$3" '
     /^```/ { inside = /^```sh$/; if (inside && here) count++; next }
     !inside && /^#+ / { sub(/^#+ /, ""); here = $0 == heading }
-    inside && here && count == wanted' "$1" | grep . || fail "$1 has no commands number $3 below '$2'"
+    inside && here && count == wanted' "$1" | grep . && return
+  # Most callers run this function's output, and do not see its status.
+  echo "exit 1"
+  fail "$1 has no commands number $3 below '$2'" >&2
 }
 
 guide() { find "$handbook"/../../../docs/{getting-started,operating} -name "$1.md"; } # NAME
@@ -113,6 +116,10 @@ as_operator() ( # COMMANDS
   mkdir -p /mnt/home
   cd /mnt && eval "$1"
 )
+
+expect_equal_hashes() { # of the three voters
+  await etcd1 "etcdctl endpoint hashkv -w json | jq -c '[length, ([.[].HashKV.hash] | unique | length)]'" '^\[3,1\]$'
+}
 
 expect_one_cluster() { # of the first three hosts
   local n from
