@@ -25,6 +25,7 @@ LOAD_FIGURES = [
     "p99 write (ms)",
     "longest write (ms)",
     "p99 get (ms)",
+    "start of an API server (s)",
     "compactions",
     "longest compaction (s)",
     "checksum rewrites",
@@ -41,8 +42,10 @@ LOAD_FIGURES = [
     "idle CPU (cores)",
     "p99 delay in the load generator (ms)",
 ]
-# Each row of the sizing table has its run, and the share of the requests which that run sends.
-SIZES = {"100": ("100", 1.0), "500": ("500", 1.0), "1000": ("1000", 1.0), "5000": ("5000-half", 0.5), "30000": ("30000", 0.4)}
+# The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
+LARGEST_PACE = 60
+# The runs of the sizing table, and the share of the requests that each sends.
+SIZES = {"100": 1.0, "500": 1.0, "1000": 1.0, "5000": 1.0, "30000": LARGEST_PACE / 100}
 THREAD = re.compile(r"CPU of the leader's thread (`.*`) \(%\)")
 
 
@@ -69,18 +72,18 @@ def compared(figures: Figures) -> str:
 
 
 def loads(runs: dict[str, Figures]) -> str:
-    def row(name: str) -> list[str]:
+    def cells(name: str, nodes: str) -> list[str]:
         # etcd lacks some of Quorate's mechanisms, and a short run has no later period.
-        full, half, largest = (runs[run].get(name, ABSENT) for run in ("5000", "5000-half", "30000"))
-        return [name, full.etcd, full.quorate, half.quorate, largest.quorate]
+        return [runs[f"{nodes}-etcd"].get(name, ABSENT).etcd, runs[nodes].get(name, ABSENT).quorate]
 
-    return table(["figure", "5,000: etcd", "5,000: Quorate", "5,000 at 50%: Quorate", "30,000 at 40%: Quorate"], map(row, LOAD_FIGURES))
+    header = ["figure", "5,000: etcd", "5,000: Quorate", "30,000: etcd", "30,000: Quorate"]
+    return table(header, ([name, *cells(name, "5000"), *cells(name, "30000")] for name in LOAD_FIGURES))
 
 
 def sizing(runs: dict[str, Figures]) -> str:
     def row(nodes: str) -> list[str]:
-        run, pace = SIZES[nodes]
-        value = {name: float(cells.quorate) for name, cells in runs[run].items()}
+        pace = SIZES[nodes]
+        value = {name: float(cells.quorate) for name, cells in runs[nodes].items()}
         rates = ["writes per second", "CPU per member (cores)", "disk writes per member (MB/s)", "sent by the leader (MB/s)"]
         database_gib = value["largest database (MB)"] * 1e6 / 2**30
         return [
@@ -104,7 +107,7 @@ def threads(runs: dict[str, Figures]) -> str:
         percent = float(run[name].quorate)
         return [rounded(percent), rounded(float(run["writes per second"].quorate) * 100 / percent)]
 
-    three, one = runs["5000-half"], runs["30000"]
+    three, one = runs["5000"], runs["30000"]
     busy = sorted({name for run in (three, one) for name in run if THREAD.match(name) and float(run[name].quorate) >= 1})
     header = ["thread", "5,000: busy (%)", "fills a core at (writes/s)", "30,000: busy (%)", "fills a core at (writes/s)"]
     return table(header, ([THREAD.sub(r"\1", name), *cells(three, name), *cells(one, name)] for name in busy))
