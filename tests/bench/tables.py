@@ -25,6 +25,7 @@ LOAD_FIGURES = [
     "p99 write (ms)",
     "longest write (ms)",
     "p99 get (ms)",
+    "p99 wait for the watch cache (ms)",
     "start of an API server (s)",
     "compactions",
     "longest compaction (s)",
@@ -72,12 +73,12 @@ def compared(figures: Figures) -> str:
 
 
 def loads(runs: dict[str, Figures]) -> str:
-    def cells(name: str, nodes: str) -> list[str]:
+    def row(name: str) -> list[str]:
         # etcd lacks some of Quorate's mechanisms, and a short run has no later period.
-        return [runs[f"{nodes}-etcd"].get(name, ABSENT).etcd, runs[nodes].get(name, ABSENT).quorate]
+        reference, large, largest = (runs[run].get(name, ABSENT) for run in ("5000-etcd", "5000", "30000"))
+        return [name, reference.etcd, large.quorate, largest.quorate]
 
-    header = ["figure", "5,000: etcd", "5,000: Quorate", "30,000: etcd", "30,000: Quorate"]
-    return table(header, ([name, *cells(name, "5000"), *cells(name, "30000")] for name in LOAD_FIGURES))
+    return table(["figure", "5,000: etcd", "5,000: Quorate", "30,000: Quorate"], map(row, LOAD_FIGURES))
 
 
 def sizing(runs: dict[str, Figures]) -> str:

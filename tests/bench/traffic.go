@@ -15,6 +15,7 @@ import (
 const (
 	apiServers     = 3
 	requestTimeout = 30 * time.Second
+	startTimeout   = 5 * time.Minute
 	// API servers reject what exceeds their queues. Without a limit, a store that cannot keep up would exhaust the memory.
 	maxInFlight = 10_000
 	// Each is renewed throughout, as the lease of a lock or of a leader election would be.
@@ -226,6 +227,8 @@ func (t *traffic) keepLeases(running context.Context) {
 func (t *traffic) startAPIServer(n int) float64 {
 	start := time.Now()
 	s := t.newAPIServer(t.memberOf(n))
+	// On an overloaded store, its watches may never catch up, and the run would not end.
+	defer time.AfterFunc(startTimeout, s.stop).Stop()
 	if err := s.fillCaches(t.watchOptions()); err != nil {
 		progress("an API server failed to start: %v", err)
 		t.failedOthers.Add(1)
