@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
+use http2::{Encoded, Metadata};
 use serde_json::json;
 
 use crate::auth::call_json;
@@ -75,6 +76,37 @@ async fn reclaimed_space_stays_allocated_until_an_operator_defragments() {
 
     call_json(&client, "Maintenance/Defragment", &json!({}), None).await;
     assert!(file().blocks() * 512 < 4 << 20, "{} blocks", file().blocks());
+}
+
+#[tokio::test]
+async fn a_defragmentation_waits_for_a_snapshot() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let spec = MemberSpec::new(dir.path()).with(&["--auto-defrag=false"]);
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    // More than the snapshot's connection buffers.
+    for _ in 0..400 {
+        let _: pb::PutResponse = call(&client, PUT, &put(0)).await.expect("a put");
+    }
+    let backup_job = connect(&member.endpoint).await.expect("a connection");
+    let path = "/etcdserverpb.Maintenance/Snapshot";
+    let (requests, mut chunks) = backup_job.stream(path, &Metadata::new(), None).expect("a stream");
+    requests.send(Encoded::message(&pb::SnapshotRequest {})).await.expect("sent");
+    drop(requests);
+    assert!(chunks.message().await.expect("no stream error").is_some());
+    call_json(&client, "KV/Compact", &json!({"revision": 401, "physical": true}), None).await;
+
+    let defragment = async {
+        call_json(&client, "Maintenance/Defragment", &json!({}), None).await;
+        std::fs::metadata(spec.data.join("member/snap/db")).expect("the database").len()
+    };
+    let finish_snapshot = async {
+        wait_for_log(&member, "still uses some pages", 1).await;
+        let _: pb::PutResponse = call(&client, PUT, &put(0)).await.expect("a put meanwhile");
+        while chunks.message().await.expect("no stream error").is_some() {}
+    };
+    let (size, ()) = tokio::join!(defragment, finish_snapshot);
+    assert!(size < 4 << 20, "{size}");
 }
 
 /// Two of these values share a leaf, so the compaction copies one for each that it deletes.

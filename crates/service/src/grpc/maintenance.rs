@@ -94,7 +94,7 @@ pub async fn move_leader(node: Arc<Node>, message: Bytes) -> Result<Encoded, Sta
 /// Handles Defragment. It responds once the free space is reclaimed. Other requests are served meanwhile.
 pub async fn defragment(node: Arc<Node>) -> Result<Encoded, Status> {
     log::info("starting defragment", &[]);
-    node.defragment().await?;
+    node.defragment_after_readers().await?;
     log::info("finished defragment", &[]);
     Ok(Encoded::message(&pb::DefragmentResponse { header: None }))
 }

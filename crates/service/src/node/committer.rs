@@ -1,7 +1,7 @@
 //! Requests to the commit thread (commit, defragment), waiting for compactions, and stall detection for the database
 //! disk.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use api::{Code, Error, Status};
@@ -20,6 +20,7 @@ const MAX_PENDING_BYTES: u64 = 64 << 20;
 /// A write to the database file counts as stalled after this long, plus the time for its bytes on a slow disk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_DISK_BYTES_PER_SECOND: f64 = 8e6;
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handle of the commit thread.
 pub(crate) struct Committer {
@@ -30,6 +31,8 @@ pub(crate) struct Committer {
     writing: Mutex<Option<(Instant, Duration)>>,
     /// The revision of the last compaction that stopped at damage.
     failed_compaction: AtomicI64,
+    /// Whether readers kept the last manual defragmentation from reclaiming much space.
+    pub(crate) was_defrag_held: AtomicBool,
 }
 
 impl Committer {
@@ -39,6 +42,7 @@ impl Committer {
             permits: Semaphore::new(MAX_WAITING_REQUESTS),
             writing: Mutex::default(),
             failed_compaction: AtomicI64::new(i64::MIN),
+            was_defrag_held: AtomicBool::new(false),
         }
     }
 
@@ -121,6 +125,20 @@ impl Node {
         // Cannot fail: `self` owns the sender.
         let _ = self.compactions.subscribe().wait_for(|unfinished| *unfinished == 0).await;
         self.call_committer(CommitCommand::Defragment).await
+    }
+
+    /// Also waits for a snapshot that pins free pages, as etcd does. An operator disarms the NOSPACE alarm after a
+    /// defragmentation, and the next write would raise it again if the file had not shrunk.
+    pub(crate) async fn defragment_after_readers(&self) -> Result<(), Status> {
+        loop {
+            self.defragment().await?;
+            if !self.committer.was_defrag_held.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            while self.backend().open_reads() > 1 {
+                tokio::time::sleep(READER_POLL_INTERVAL).await;
+            }
+        }
     }
 
     async fn call_committer(&self, command: impl FnOnce(oneshot::Sender<()>) -> CommitCommand) -> Result<(), Status> {

@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::MemberId;
@@ -211,7 +212,7 @@ impl CommitThread {
         self.commit();
         let mut pause = Duration::from_millis(5);
         let mut held_since = None;
-        loop {
+        let was_held = loop {
             match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
                 // Most read views close quickly, so a short wait reclaims their pages in this run.
                 Ok(step)
@@ -223,9 +224,10 @@ impl CommitThread {
                 Ok(step) if step.held && self.has_much_unused_space() => {
                     let message =
                         "a snapshot or a long read still uses some pages; their space can be reclaimed after it ends";
-                    break log::warn(message, &db_sizes(&self.node));
+                    log::warn(message, &db_sizes(&self.node));
+                    break true;
                 }
-                Ok(step) if step.done => break,
+                Ok(step) if step.done => break false,
                 Ok(_) => {}
                 Err(error) => fatal("failed to defragment the database", &error),
             }
@@ -239,7 +241,8 @@ impl CommitThread {
                     return ControlFlow::Break(());
                 }
             }
-        }
+        };
+        self.node.committer().was_defrag_held.store(was_held, Ordering::Relaxed);
         self.committer.reserve(0);
         if let Some(defrag) = &mut self.auto_defrag {
             defrag.release_reserve();
