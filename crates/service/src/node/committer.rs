@@ -130,15 +130,15 @@ impl Node {
     /// Also waits for a snapshot that pins free pages, as etcd does. An operator disarms the NOSPACE alarm after a
     /// defragmentation, and the next write would raise it again if the file had not shrunk.
     pub(crate) async fn defragment_after_readers(&self) -> Result<(), Status> {
-        loop {
-            self.defragment().await?;
-            if !self.committer.was_defrag_held.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-            while self.backend().open_reads() > 1 {
-                tokio::time::sleep(READER_POLL_INTERVAL).await;
-            }
+        self.defragment().await?;
+        if !self.committer.was_defrag_held.load(Ordering::Relaxed) {
+            return Ok(());
         }
+        while self.backend().open_reads() > 1 {
+            tokio::time::sleep(READER_POLL_INTERVAL).await;
+        }
+        // Only once: with gaps that cannot be reclaimed, ordinary reads could make every run look held.
+        self.defragment().await
     }
 
     async fn call_committer(&self, command: impl FnOnce(oneshot::Sender<()>) -> CommitCommand) -> Result<(), Status> {
