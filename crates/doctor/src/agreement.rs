@@ -30,12 +30,10 @@ pub struct HashPlan {
 pub fn plan_hashes(evidence: &Evidence) -> Result<Option<HashPlan>, &'static str> {
     let cluster = Cluster::new(evidence);
     let members: Vec<&Member<'_>> = cluster.responding().filter(|member| member.revision().is_some()).collect();
-    let Some(revision) = members
-        .iter()
-        .filter_map(|member| member.revision())
-        .min()
-        .filter(|_| members.len() > 1)
-    else {
+    if members.len() < 2 {
+        return Ok(None);
+    }
+    let Some(revision) = members.iter().filter_map(|member| member.revision()).min() else {
         return Ok(None);
     };
     let in_use = |member: &&Member<'_>| member.sizes()[1].unwrap_or(f64::INFINITY);
@@ -43,7 +41,8 @@ pub fn plan_hashes(evidence: &Evidence) -> Result<Option<HashPlan>, &'static str
     let can_scan = members.iter().all(|member| member.is_quorate() || in_use(member) <= MAX_SCAN_BYTES);
     let max_age = if can_scan { STORED_HASH_SECONDS.0 } else { STORED_HASH_SECONDS.1 };
     let stored = |member: &Member<'_>| {
-        last_compaction(member).filter(|_| member.last(LAST_COMPACTION).is_some_and(|at| cluster.age(at) < max_age))
+        let is_recent = member.last(LAST_COMPACTION).is_some_and(|at| cluster.age(at) < max_age);
+        if is_recent { last_compaction(member) } else { None }
     };
     let is_idle = members
         .iter()

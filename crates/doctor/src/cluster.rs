@@ -156,9 +156,11 @@ impl<'e> Member<'e> {
             accepts_connections: advertised.clone().filter_map(|probe| probe.accepts_connections).max(),
             is_waiting: advertised.clone().any(|probe| probe.waiting_reason().is_some()),
             errors: advertised.filter_map(failure).collect(),
-            read: reads
-                .filter(|_| !is_stray && !is_learner)
-                .min_by_key(|read| (!read.error.is_empty(), read.revision == 0)),
+            read: if is_stray || is_learner {
+                None
+            } else {
+                reads.min_by_key(|read| (!read.error.is_empty(), read.revision == 0))
+            },
             peer_access: evidence
                 .peer_ports
                 .iter()

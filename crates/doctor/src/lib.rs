@@ -139,10 +139,10 @@ fn summarize(cluster: &Cluster<'_>, member: &Member<'_>) -> MemberSummary {
             .quorate_version()
             .map(|version| compat::strconv::printable(&version).to_string()),
         lag: leader.and_then(|leader| Some((leader.last(metrics::COMMITTED)? - member.last(metrics::APPLIED)?) as u64)),
-        round_trip_ms: leader
-            .filter(|_| member.is_up())
-            .and_then(|leader| leader.round_trip_to(member))
-            .map(|seconds| seconds * 1e3),
+        round_trip_ms: match leader {
+            Some(leader) if member.is_up() => leader.round_trip_to(member).map(|seconds| seconds * 1e3),
+            _ => None,
+        },
         database_bytes,
         quota_bytes,
     }
