@@ -4,6 +4,7 @@
 #
 # TIER          the first tier that includes the stage: quick, smoke, default or release
 # LANE          build: compiles what other stages wait for; idle: needs only CPU time; test: mostly waits;
+#               lab: mostly waits too, but copies gigabytes as it boots hosts, so it never runs beside the lane test;
 #               alone: judges timing, so no stage of those lanes may run; spare: computes without syncs or timeouts, on
 #               the CPU time that all other stages leave
 # INPUTS        earlier stages whose files it uses
@@ -381,7 +382,7 @@ stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 # Only before a release
 
 # In a build of the workspace, other crates can enable a feature that this one forgets.
-stage library release build "quorate builds alone" "" "" "$rust"
+stage library release spare "quorate builds alone" "" "" "$rust"
 stage_library() { cargo check --locked --package quorate --target-dir "$cache/library"; }
 
 stage previous release build "the previous release" "" "history" "$rust git"
@@ -410,7 +411,14 @@ stage_guided_build() { fuzz/guided list; }
 stage fuzz-guided release test "fuzzing with coverage guidance" "guided-build" "" "$rust"
 stage_fuzz_guided() { fuzz/guided all --seed "$SRANDOM" --seconds 30; }
 
-stage fresh-seeds release test "simulation and fuzzing with new seeds" "tools" "" ""
+stage fresh-fuzz release test "fuzzing with a new seed" "tools" "" ""
+stage_fresh_fuzz() {
+  local seed=$SRANDOM
+  echo "seed: $seed"
+  "$tool/fuzz" all --seed "$seed" --iterations 1000
+}
+
+stage fresh-seeds release spare "simulation with new seeds" "tools" "" ""
 stage_fresh_seeds() {
   local seed=$SRANDOM
   echo "first seed: $seed"
@@ -418,14 +426,17 @@ stage_fresh_seeds() {
   "$tool/sim" --gray --seeds 500 --from "$seed"
   "$tool/sim" --damage --seeds 500 --from "$seed"
   "$tool/sim" --backups --seeds 1000 --from "$seed"
-  "$tool/fuzz" all --seed "$seed" --iterations 1000
 }
 
-stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries" "" "go openssl"
-stage_kubernetes() {
-  go -C tests/suites/kubernetes vet ./...
-  tests/suites/kubernetes/run "$bin" "$cache/kubernetes"
-}
+# This only fills Go's build cache, so that the stages that need Kubernetes do not compile it at a high priority.
+stage kubernetes-build release idle "Kubernetes, from its Go module" "" "" "go"
+stage_kubernetes_build() { CGO_ENABLED=0 go -C tests/suites/kubernetes build tool .; }
+
+stage kubernetes-vet release spare "go vet of the API server's story" "kubernetes-build" "" "go"
+stage_kubernetes_vet() { CGO_ENABLED=0 go -C tests/suites/kubernetes vet ./...; }
+
+stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries kubernetes-build" "" "go openssl"
+stage_kubernetes() { tests/suites/kubernetes/run "$bin" "$cache/kubernetes"; }
 
 stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools" "" "go python3"
 stage_robustness() {
@@ -436,7 +447,7 @@ stage_robustness() {
   tests/suites/robustness/run "$work/failpoints" "$cache/robustness" 2
 }
 
-stage arm64-build release build "the release files for arm64, and one image for both architectures" "binaries" "amd64" \
+stage arm64-build release spare "the release files for arm64, and one image for both architectures" "binaries" "amd64" \
   "$rust rustup aarch64-linux-gnu-gcc qemu-aarch64"
 stage_arm64_build() {
   rustup target add aarch64-unknown-linux-gnu
@@ -457,15 +468,17 @@ stage_arm64_tests() {
     filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
 }
 
-stage lab release alone "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
-stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
-
-stage lab-deploy release alone "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
-stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
-
-for story in migrate35 migrate36 migrate37 operate operate37 shadow chart chart-{quorum,upgrade,recovery,parents,argo}; do
+# The longest stories come first.
+for story in migrate35 migrate37 operate operate37 migrate36 chart chart-{quorum,upgrade,recovery,parents,argo} shadow; do
   story_inputs="packages etcd35 etcd36 etcd37"
   [[ $story != chart-upgrade ]] || story_inputs+=" previous"
-  stage "lab-$story" release alone "the story $story under kubeadm, in the lab" "$story_inputs" "kubelab" "$lab go"
+  [[ $story != *37 ]] || story_inputs+=" kubernetes-build"
+  stage "lab-$story" release lab "the story $story under kubeadm, in the lab" "$story_inputs" "kubelab" "$lab go"
   eval "stage_lab_${story//-/_}() { tests/suites/kubelab/run \"\$cache\" \"\$artifacts\" $story; }"
 done
+
+stage lab release lab "the package under systemd, and the image under kubeadm" "packages" "kubelab" "$lab"
+stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
+
+stage lab-deploy release lab "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
+stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }

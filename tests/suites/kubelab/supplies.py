@@ -1,5 +1,6 @@
 """The programs and images of the lab. Only `fetch` needs a network."""
 
+import fcntl
 import hashlib
 import io
 import json
@@ -39,7 +40,14 @@ def build_kubernetes(directory):
 
 
 def fetch(cache, names):
-    """Installs nothing outside `cache`."""
+    """Installs nothing outside `cache`, which several labs can share."""
+    cache.mkdir(exist_ok=True)
+    with (cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        install(cache, names)
+
+
+def install(cache, names):
     for name in names:
         if name == BUILT_KUBERNETES:
             build_kubernetes(cache / name)
@@ -50,7 +58,9 @@ def fetch(cache, names):
         (cache / "debs").mkdir(parents=True)
         run("sh", "-ec", f"cd {cache}/debs; apt-get download {' '.join(PACKAGES)}; for it in *.deb; do dpkg -x $it root; done")
         (cache / "debs/root").rename(cache / "extra")
-    run("cc", "-static", "-o", cache / "pause", "-x", "c", "-", stdin=PAUSE)
+    # Another lab may be reading the program.
+    run("cc", "-static", "-o", cache / "pause.new", "-x", "c", "-", stdin=PAUSE)
+    (cache / "pause.new").replace(cache / "pause")
 
 
 def libraries(programs):
