@@ -3,7 +3,7 @@
 import base64
 import json
 
-from kubernetes import Page
+from kubernetes import Page, shows
 from lab import run, say, until
 from releases import Load, Release, make_cluster, start_backups
 
@@ -16,6 +16,7 @@ def chart(lab, cache, _):
     store.follow("Install a cluster")
     ids, certificates = store.voters(3), store.certificates()
     assert len({store.node_of(n) for n in range(3)}) == 3 and len(certificates) == 6
+    shows("helm", "Install a cluster", 2, store.follow("Install a cluster", 1, check=False))
     load = Load(lab, store)
     assert "permission denied" in load.etcdctl("put", "/other", "value", check=False)
     say("installed, with authentication")
@@ -51,7 +52,7 @@ def chart(lab, cache, _):
         # The claims go as soon as their pods have.
         first.run("kubectl delete pvc --all --wait=false")
         store.set(storage={"claimName": "second"})
-        store.follow("Restore a backup", backup=backup["url"])
+        shows("helm", "Restore a backup", 1, store.follow("Restore a backup", backup=backup["url"]))
         assert list(store.claims()) == [f"second-store-{n}" for n in range(3)]
         store.voters(3)
     first.run("helm test store")

@@ -3,7 +3,7 @@
 import json
 import re
 
-from kubernetes import Client, Cluster
+from kubernetes import Client, Cluster, shows
 from lab import run, say, until
 from supplies import BUILT_KUBERNETES
 
@@ -47,6 +47,7 @@ def run_doctor(cluster):
     # A machine that runs several nodes can earn a warning about its CPU or disk.
     assert re.match(rf"(HEALTHY|WARNING): .*\({size} of {size} voters? working\)", report), report
     say(f"doctor: {report.splitlines()[0]} {' '.join(re.findall(r'[0-9]+[.] WARNING ([a-z-]+)', report))}")
+    return report
 
 
 def single(lab, cache, _):
@@ -67,15 +68,18 @@ def migrate(lab, cache, stock, versions, minor):
         cluster.join()
 
     def on_each(procedure, *block, ours, version=minor):
+        """Returns what each node printed."""
+        printed = []
         with client.watching(procedure):
             for host in cluster.control_plane:
-                guide.run(host, *block)
+                printed.append(guide.run(host, *block))
                 assert is_ours(host) == ours
         until(f"cluster version {version}", lambda: cluster_version(first) == version, 60)
         check_members(cluster)
+        return printed
 
     guide.run(first, "Migrate from etcd")
-    on_each(f"trial after etcd {minor}", "Begin a trial", ours=True)
+    shows("kubeadm", "Begin a trial", 1, on_each(f"trial after etcd {minor}", "Begin a trial", ours=True)[0])
     on_each(f"rollback to etcd {minor}", "Roll back", ours=False)
     return cluster, client, on_each
 
@@ -131,15 +135,15 @@ def operate(lab, cache, _, version="1.34.3"):
             run("install", "-D", "/dev/stdin", host.path(BACKUP_FILES[1]), stdin=credentials)
             guide.run(host, "Enable backups and the audit log", backup=backup)
         assert "/registry/" in guide.run(first, "Enable backups and the audit log", 1)
-    run_doctor(cluster)
+    shows("kubeadm", "Run the doctor", 1, run_doctor(cluster))
 
     def forget(host):
-        guide.run(first, "Replace a node", node=host.name, address=host.address)
+        return guide.run(first, "Replace a node", node=host.name, address=host.address)
 
     with client.watching("replacement of a dead node"):
         cluster.power_off(dead := cluster.control_plane[2])
         until("the load balancer", lambda: dead not in cluster.ready)
-        forget(dead)
+        shows("kubeadm", "Replace a node", 1, forget(dead))
         assert "quorate_backup_behind" in cluster.join(BACKUP_FILES).run("curl -sf 127.0.0.1:2381/metrics")
     check_members(cluster)
 

@@ -64,6 +64,12 @@ class Page:
         return host.run(settings + functions + self.blocks[heading][index], check=check)
 
 
+def shows(page, heading, number, output):
+    """Checks the sample that follows that many blocks of commands under the heading."""
+    # A machine that runs several nodes can earn the doctor's warning about its CPU or disk.
+    run(HERE / "../handbook/samples", "compare", page, heading, number, stdin=re.sub(r"^WARNING:", "HEALTHY:", output))
+
+
 class Cluster:
     def __init__(self, lab, cache, versions, stock=None):
         """The nodes begin with the first version of Kubernetes. `stock` has the binaries of kubeadm's own etcd."""
@@ -125,7 +131,7 @@ class Cluster:
         if is_stock:
             host.run("kubeadm init --config kubeadm.yaml")
         else:
-            self.guide.run(host, "Create a cluster")
+            shows("kubeadm", "Create a cluster", 1, self.guide.run(host, "Create a cluster"))
         say(f"{host.name} runs Kubernetes {self.version}")
         return host
 
@@ -136,7 +142,7 @@ class Cluster:
         for name in ["/root/join.txt", *files]:
             run("install", "-D", first.path(name), host.path(name))
         self.control_plane.append(host)
-        self.guide.run(host, "Add a node", 1)
+        shows("kubeadm", "Add a node", 2, self.guide.run(host, "Add a node", 1))
         say(f"{host.name} has joined")
         return host
 
