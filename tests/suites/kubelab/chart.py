@@ -3,7 +3,7 @@
 import base64
 import json
 
-from kubernetes import Page, shows
+from kubernetes import Page, shows, shows_report
 from lab import run, say, until
 from releases import Load, Release, make_cluster, start_backups
 
@@ -16,7 +16,7 @@ def chart(lab, cache, _):
     store.follow("Install a cluster")
     ids, certificates = store.voters(3), store.certificates()
     assert len({store.node_of(n) for n in range(3)}) == 3 and len(certificates) == 6
-    shows("helm", "Install a cluster", 2, store.follow("Install a cluster", 1, check=False))
+    shows_report("helm", "Install a cluster", 2, lambda: store.follow("Install a cluster", 1, check=False))
     load = Load(lab, store)
     assert "permission denied" in load.etcdctl("put", "/other", "value", check=False)
     say("installed, with authentication")

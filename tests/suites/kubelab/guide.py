@@ -3,7 +3,7 @@
 import json
 import re
 
-from kubernetes import Client, Cluster, shows
+from kubernetes import Client, Cluster, shows, shows_report
 from lab import run, say, until
 from supplies import BUILT_KUBERNETES
 
@@ -135,7 +135,7 @@ def operate(lab, cache, _, version="1.34.3"):
             run("install", "-D", "/dev/stdin", host.path(BACKUP_FILES[1]), stdin=credentials)
             guide.run(host, "Enable backups and the audit log", backup=backup)
         assert "/registry/" in guide.run(first, "Enable backups and the audit log", 1)
-    shows("kubeadm", "Run the doctor", 1, run_doctor(cluster))
+    shows_report("kubeadm", "Run the doctor", 1, lambda: run_doctor(cluster))
 
     def forget(host):
         return guide.run(first, "Replace a node", node=host.name, address=host.address)

@@ -66,8 +66,18 @@ class Page:
 
 def shows(page, heading, number, output):
     """Checks the sample that follows that many blocks of commands under the heading."""
-    # A machine that runs several nodes can earn the doctor's warning about its CPU or disk.
-    run(HERE / "../handbook/samples", "compare", page, heading, number, stdin=re.sub(r"^WARNING:", "HEALTHY:", output))
+    run(HERE / "../handbook/samples", "compare", page, heading, number, stdin=output)
+
+
+def shows_report(page, heading, number, run_doctor):
+    """Other labs can slow the members for a moment, and earn them a lasting warning about their CPU or disk."""
+    deadline = time.monotonic() + 300
+    while True:
+        try:
+            return shows(page, heading, number, re.sub(r"^WARNING:", "HEALTHY:", run_doctor()))
+        except AssertionError:
+            if time.monotonic() > deadline:
+                raise
 
 
 class Cluster:
