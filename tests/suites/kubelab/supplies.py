@@ -51,8 +51,11 @@ def install(cache, names):
     for name in names:
         if name == BUILT_KUBERNETES:
             build_kubernetes(cache / name)
-        elif not (cache / name / "conda-meta/history").exists():
+        elif not (cache / name / "complete").exists():
+            # An interrupted installation leaves an environment without its programs.
+            run("rm", "-rf", cache / name)
             run("micromamba", "create", "--quiet", "--yes", "--prefix", cache / name, "--channel", "conda-forge", *PROGRAMS[name])
+            (cache / name / "complete").touch()
     if not (cache / "extra").exists():
         run("rm", "-rf", cache / "debs")
         (cache / "debs").mkdir(parents=True)
