@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::begin;
 use testkit::certificates::TestCa;
-use testkit::member::{Member, MemberSpec};
+use testkit::member::{Member, MemberSpec, Signal};
 use testkit::ports::free_port;
 use testkit::requests::http_post;
 use testkit::wait::WAIT_TIMEOUT;
@@ -42,6 +42,7 @@ pub fn check() {
         scope.spawn(a_peer_port_with_its_own_ca_sees_no_rejection);
         scope.spawn(the_doctor_does_not_report_its_own_rejections);
         scope.spawn(a_member_may_stop_only_while_the_others_work);
+        scope.spawn(ok_to_stop_waits_for_a_stalled_member_but_not_for_a_dead_one);
     });
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).with(&["--discovery-password=planted-flag"]).start();
@@ -77,6 +78,28 @@ fn a_member_may_stop_only_while_the_others_work() {
     waiting.stderr.as_mut().unwrap().read_exact(&mut [0; "Waiting".len()]).unwrap();
     cluster.restart(2);
     assert!(waiting.wait().unwrap().success());
+}
+
+fn ok_to_stop_waits_for_a_stalled_member_but_not_for_a_dead_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = testkit::cluster::Cluster::start(dir.path(), None);
+    let own = cluster.members[0].take().unwrap();
+    // This returns once the cluster has formed.
+    assert_eq!(run(&own, &["member", "ok-to-stop", "m0", "--wait"]).0, Some(0));
+    let command = ["member", "ok-to-stop", "--self", "--wait", "--wait-timeout=2m"];
+    own.signal(Signal::STOP);
+    let mut waiting = begin(&own, &command);
+    let mut first_word = [0; "Waiting".len()];
+    waiting.stderr.as_mut().unwrap().read_exact(&mut first_word).unwrap();
+    own.signal(Signal::CONT);
+    let output = waiting.wait_with_output().unwrap();
+    assert_eq!(&first_word, b"Waiting", "{output:?}");
+    assert!(output.stdout.starts_with(b"OK to stop "), "{output:?}");
+
+    own.signal(Signal::KILL);
+    let refusal = "Error: --self: no running member responds at the endpoint\n";
+    let (status, printed) = run(&own, &command);
+    assert!(status == Some(1) && printed.ends_with(refusal), "{printed}");
 }
 
 fn a_bundle_gives_the_same_verdict_and_has_no_secrets(member: &Member, bundle: &str) {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use doctor::Evidence;
+use doctor::internal::WAITING;
 use doctor::internal::stopping::{self, Refusal};
 
 use super::examine;
@@ -35,13 +36,26 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
     }
     let mut members = Members::new(&context, settings)?;
     let (started, mut reported) = (Instant::now(), String::new());
-    let mut evidence = examine_with_current_list(&mut members).await?;
-    if includes_self {
-        names.push(own_name(&evidence)?);
-    }
-    let subject = compat::strconv::printable(&names.join(", "));
+    let mut lacks_own_name = includes_self;
     loop {
-        let reason = match stopping::check(&evidence, &names) {
+        let evidence = examine_with_current_list(&mut members).await?;
+        // A member can stall for a few seconds just as its pod is deleted. Kubernetes stops the pod as soon as this
+        // command ends, so giving up would skip the check.
+        let failure = if lacks_own_name && waits {
+            inconclusive_failure(&evidence)
+        } else {
+            None
+        };
+        let (subject, verdict) = if let Some(failure) = failure {
+            let reason = format!("the member at the endpoint is unknown ({})", compat::strconv::printable(failure));
+            ("the member".to_owned(), Err(Refusal::NotNow(reason)))
+        } else {
+            if std::mem::take(&mut lacks_own_name) {
+                names.push(own_name(&evidence)?);
+            }
+            (compat::strconv::printable(&names.join(", ")), stopping::check(&evidence, &names))
+        };
+        let reason = match verdict {
             Ok(remaining) => {
                 print::out(format!("OK to stop {subject}: {remaining}.\n").as_bytes());
                 return Ok(());
@@ -61,7 +75,6 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
             reported = reason;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-        evidence = examine_with_current_list(&mut members).await?;
     }
 }
 
@@ -82,6 +95,19 @@ pub async fn examine_with_current_list(members: &mut Members) -> Result<Evidence
         evidence.members = members.list_from(&current, &evidence.cluster_id).await;
     }
     Ok(evidence)
+}
+
+/// Why the only endpoint has not identified its member, unless that shows that no member runs there.
+fn inconclusive_failure(evidence: &Evidence) -> Option<&str> {
+    let probe = evidence.probes.first()?;
+    let failure = probe.errors.get("Status")?;
+    let has_not_started = probe.errors.get("/metrics").is_some_and(|error| error.starts_with(WAITING));
+    let has_no_member = failure.contains("connection refused") || has_not_started || probe.is_intermediary();
+    if has_no_member || probe.member_id().is_some() {
+        None
+    } else {
+        Some(failure)
+    }
 }
 
 /// The name of the member at the only endpoint, or its ID if the name is ambiguous.
