@@ -84,6 +84,8 @@ class Release:
 
     def uninstall(self):
         self.host.run("helm uninstall store --wait --cascade=foreground")
+        # Helm's wait can end early. A new installation would then adopt a StatefulSet that is about to disappear.
+        until("the StatefulSet's deletion", lambda: self.name not in self.objects("statefulsets"))
 
     def refused(self, command, *phrases):
         """Checks that a command fails with these phrases, and leaves every member's pod alone."""
