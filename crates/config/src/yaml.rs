@@ -58,6 +58,12 @@ enum Reason {
     Field(String, &'static str),
     #[error("{0}: {1} would be {1} nanoseconds; add a unit, as in {1}h or {1}d")]
     NoUnit(&'static str, i64),
+    /// Go's message for this would suggest that the key takes only numbers.
+    #[error(
+        "{key}: {} is not a valid duration; write a number and a unit (ns, us, ms, s, m, h, d or w), as in 90s",
+        quote(.text)
+    )]
+    MistypedDuration { key: &'static str, text: String },
     /// A duration that a setting in whole milliseconds or seconds cannot hold.
     #[error("{key}: cannot use {duration}; give a positive multiple of {unit}")]
     NotAMultiple {
@@ -365,6 +371,15 @@ impl Contents {
             _ => String::new(),
         };
         self.found.push((name, shown, node.line));
+        let is_duration =
+            matches!(flag.bind, Bind::Duration(_) | Bind::Period(_)) || durations::unit_of(name).is_some();
+        if is_duration && let Some(text) = durations::mistyped(&node) {
+            let reason = Reason::MistypedDuration {
+                key: name,
+                text: text.to_owned(),
+            };
+            return Err(reason.at(name, node.line));
+        }
         let config = &mut self.config;
         config.set.insert(flag.name);
         match (flag.bind, flag.yaml_form) {

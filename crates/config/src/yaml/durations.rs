@@ -14,6 +14,14 @@ pub(super) fn with_unit(node: &Node) -> Option<GoDuration> {
     }
 }
 
+/// A string such as `1hr`, which starts like a duration but is not one.
+pub(super) fn mistyped(node: &Node) -> Option<&str> {
+    match &node.value {
+        Value::Text(text) if text.starts_with(|c: char| c.is_ascii_digit()) && with_unit(node).is_none() => Some(text),
+        _ => None,
+    }
+}
+
 /// The unit of a duration whose flag takes a plain number.
 pub(super) fn unit_of(key: &str) -> Option<GoDuration> {
     match key {

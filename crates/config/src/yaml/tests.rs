@@ -120,13 +120,25 @@ fn warns_of_a_number_that_seems_to_lack_its_unit() {
 }
 
 #[test]
-fn other_strings_are_not_durations() {
-    for text in [
-        "scrub-interval: '3600'",
-        "scrub-interval: 1y",
-        "election-timeout: '1000'",
-        "max-wals: 5s",
+fn a_mistyped_duration_is_told_the_units() {
+    for (key, value) in [
+        ("scrub-interval", "1hr"),
+        ("scrub-interval", "3600"),
+        ("backup-keep", "14 days"),
+        ("election-timeout", "2sec"),
     ] {
+        assert_eq!(
+            error(&format!("{key}: '{value}'")),
+            format!(
+                "{key}: \"{value}\" is not a valid duration; write a number and a unit (ns, us, ms, s, m, h, d or w), as in 90s"
+            )
+        );
+    }
+}
+
+#[test]
+fn other_strings_are_not_durations() {
+    for text in ["scrub-interval: hourly", "max-wals: 5s"] {
         assert!(error(text).contains("cannot unmarshal string"), "{text}");
     }
 }
