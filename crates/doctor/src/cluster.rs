@@ -82,6 +82,10 @@ impl Probe {
         self.errors.get("/metrics")?.strip_prefix(crate::internal::WAITING)
     }
 
+    pub(crate) fn is_refused(&self) -> bool {
+        self.member_id().is_none() && self.failure().contains("connection refused")
+    }
+
     pub(crate) fn failure(&self) -> String {
         format!(
             "{}: {}",
@@ -130,7 +134,6 @@ impl<'e> Member<'e> {
             .iter()
             .filter(may_be_its)
             .any(|probe| !is_own(&probe) && with_id(&probe));
-        let is_refused = |probe: &Probe| probe.member_id().is_none() && probe.failure().contains("connection refused");
         let reads = evidence.probes.iter().filter(is_own).filter_map(|probe| {
             let read = probe.reads.last()?;
             (read.member == id || read.member.is_empty() && with_id(&probe) && !probe.is_intermediary()).then_some(read)
@@ -152,7 +155,7 @@ impl<'e> Member<'e> {
             state: if is_stray { State::Stray } else { State::Responding },
             probes: if is_stray { Vec::new() } else { probes },
             is_displaced: advertised.clone().any(|probe| !is_own(&probe)),
-            is_refused: advertised.clone().next().is_some() && advertised.clone().all(is_refused),
+            is_refused: advertised.clone().next().is_some() && advertised.clone().all(Probe::is_refused),
             accepts_connections: advertised.clone().filter_map(|probe| probe.accepts_connections).max(),
             is_waiting: advertised.clone().any(|probe| probe.waiting_reason().is_some()),
             errors: advertised.filter_map(failure).collect(),

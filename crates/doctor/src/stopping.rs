@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Member, State};
 use crate::headline::Headline;
 use crate::render::count;
 use crate::rules::{self, Gap, missing_proof, names};
-use crate::{Evidence, Severity, plan_hashes};
+use crate::{Evidence, Probe, Severity, plan_hashes};
 
 /// How long to examine the cluster: three periods of the link heartbeats, and more than a dead link needs to time out.
 pub const WINDOW: Duration = Duration::from_millis(5300);
@@ -91,6 +91,19 @@ pub fn check(evidence: &Evidence, stopping: &[String]) -> Result<String, Refusal
         text += &format!("; but note that the doctor reports {} as critical", critical.id);
     }
     Ok(text)
+}
+
+/// Why an endpoint has not identified its member, unless that shows that no member runs there.
+pub fn inconclusive_failure(probe: &Probe) -> Option<&str> {
+    let failure = probe.errors.get("Status")?;
+    let has_no_socket = failure == "no such file or directory";
+    let has_no_member =
+        probe.is_refused() || has_no_socket || probe.waiting_reason().is_some() || probe.is_intermediary();
+    if has_no_member || probe.member_id().is_some() {
+        None
+    } else {
+        Some(failure)
+    }
 }
 
 /// Whether messages from `other` reach `member`. Followers send each other nothing but link heartbeats.

@@ -1,7 +1,7 @@
 //! `member ok-to-stop`.
 
 use super::*;
-use crate::stopping::{Refusal, check};
+use crate::stopping::{Refusal, check, inconclusive_failure};
 
 /// Three members that are all connected to each other.
 fn healthy() -> Evidence {
@@ -94,4 +94,25 @@ fn older_etcd_proves_its_links_by_their_heartbeats() {
         ["m1", "m3"].map(|name| verdict(&evidence, &[name]).is_ok())
     };
     assert_eq!([12.0, 8.0].map(with_heartbeats), [[true, true], [false, true]]);
+}
+
+#[test]
+fn only_some_failures_show_that_no_member_runs_at_an_endpoint() {
+    let failed = |error: &str| Probe {
+        errors: [("Status".to_owned(), error.to_owned())].into(),
+        ..Probe::default()
+    };
+    for error in ["no response in time", "connection reset by peer"] {
+        assert_eq!(inconclusive_failure(&failed(error)), Some(error));
+    }
+    // A member that exits removes its Unix socket.
+    for error in ["connection refused", "no such file or directory"] {
+        assert_eq!(inconclusive_failure(&failed(error)), None, "{error}");
+    }
+
+    let mut joining = failed("no response in time");
+    let reason = format!("{}waiting to join a cluster", crate::internal::WAITING);
+    joining.errors.insert("/metrics".to_owned(), reason);
+    assert_eq!(inconclusive_failure(&joining), None);
+    assert_eq!(inconclusive_failure(&healthy().probes[0]), None);
 }

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use doctor::Evidence;
-use doctor::internal::WAITING;
 use doctor::internal::stopping::{self, Refusal};
 
 use super::examine;
@@ -42,7 +41,7 @@ async fn ok_to_stop(mut context: Context) -> Result<(), Exit> {
         // A member can stall for a few seconds just as its pod is deleted. Kubernetes stops the pod as soon as this
         // command ends, so giving up would skip the check.
         let failure = if lacks_own_name && waits {
-            inconclusive_failure(&evidence)
+            evidence.probes.first().and_then(stopping::inconclusive_failure)
         } else {
             None
         };
@@ -95,19 +94,6 @@ pub async fn examine_with_current_list(members: &mut Members) -> Result<Evidence
         evidence.members = members.list_from(&current, &evidence.cluster_id).await;
     }
     Ok(evidence)
-}
-
-/// Why the only endpoint has not identified its member, unless that shows that no member runs there.
-fn inconclusive_failure(evidence: &Evidence) -> Option<&str> {
-    let probe = evidence.probes.first()?;
-    let failure = probe.errors.get("Status")?;
-    let has_not_started = probe.errors.get("/metrics").is_some_and(|error| error.starts_with(WAITING));
-    let has_no_member = failure.contains("connection refused") || has_not_started || probe.is_intermediary();
-    if has_no_member || probe.member_id().is_some() {
-        None
-    } else {
-        Some(failure)
-    }
 }
 
 /// The name of the member at the only endpoint, or its ID if the name is ambiguous.
