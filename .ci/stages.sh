@@ -428,8 +428,9 @@ stage_fresh_seeds() {
   "$tool/sim" --backups --seeds 1000 --from "$seed"
 }
 
-# This only fills Go's build cache, so that the stages that need Kubernetes do not compile it at a high priority.
-stage kubernetes-build release idle "Kubernetes, from its Go module" "" "" "go"
+# This only fills Go's build cache, so that the stages that need Kubernetes do not compile it at a high priority. In the
+# lane `idle`, the other builds would starve it past that lane's time limit.
+stage kubernetes-build release build "Kubernetes, from its Go module" "" "" "go"
 stage_kubernetes_build() { CGO_ENABLED=0 go -C tests/suites/kubernetes build tool .; }
 
 stage kubernetes-vet release spare "go vet of the API server's story" "kubernetes-build" "" "go"
