@@ -1,4 +1,4 @@
-"""The pages Deploy, TLS certificates, Upgrade and Try Quorate beside etcd, under a real systemd."""
+"""The pages Deploy, TLS certificates, Upgrade and Try Quorate beside etcd, and a site's fence, under a real systemd."""
 
 import contextlib
 import os
@@ -104,6 +104,13 @@ def deploy(lab, references, install):
         assert operator.run(restart, check=False).count("OK to stop") == 3
     assert all(host.run("systemctl show etcd -p MainPID") != old for host, old in zip(hosts, processes, strict=True))
     say(until("three working voters", healthy, 60).splitlines()[0])
+
+    hosts[0].run(Page("../operating/sites.md").blocks["Fence the old site"][0])
+    # A renewal of the certificates must not lift the fence.
+    operator.run(distribute)
+    state = hosts[0].run("systemctl show etcd --property=ActiveState,UnitFileState").split()
+    assert sorted(state) == ["ActiveState=inactive", "UnitFileState=disabled"], state
+    say("a fenced member stays stopped")
 
 
 def from_package(lab, _, references):
