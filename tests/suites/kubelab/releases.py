@@ -143,7 +143,8 @@ class Release:
         return node
 
     def lose_volume(self, ordinal):
-        self.follow("Replace a volume", pod=f"{self.name}-{ordinal}")
+        pod = f"{self.name}-{ordinal}"
+        self.follow("Replace a volume", pod=pod, claim=f"data-{pod}")
 
 
 class Load:
