@@ -93,8 +93,9 @@ def deploy(lab, references, install):
     assert all(set(served(host, "serial")).isdisjoint(old) for host, old in zip(hosts, before, strict=True))
     operator.run("cp -r prod/clients/admin old")
     with writing(operator, etcdctl, "CA rotation"):
-        for step in certificates["Rotate a CA"][0].splitlines():
-            operator.run(f"{step}\n{step}\n{distribute}")
+        for step in ("trust", "switch", "finish"):
+            command = certificates["Rotate a CA"][0].replace("trust", step)
+            operator.run(f"{command}{command}{distribute}")
     assert all("CA 2" in issuer for host in hosts for issuer in served(host, "issuer"))
     assert operator.run("ETCDCTL_CERT=old/client.pem etcdctl put old certificate || echo rejected").endswith("rejected\n")
     assert processes == [host.run("systemctl show etcd -p MainPID") for host in hosts], "a member has restarted"
