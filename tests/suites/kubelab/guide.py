@@ -8,7 +8,8 @@ from lab import run, say, until
 from supplies import BUILT_KUBERNETES
 
 FUNCTIONS = ". /etc/kubernetes/quorate.sh; "
-BACKUP_FILES = ["/etc/kubernetes/patches/etcd+strategic.yaml", "/etc/kubernetes/quorate/credentials"]
+CREDENTIALS = "/etc/kubernetes/quorate/credentials"
+NODE_FILES = ["/etc/kubernetes/patches/etcd+strategic.yaml", "/etc/kubernetes/patches/etcd-probe+strategic.yaml", CREDENTIALS]
 
 
 def is_ours(host):
@@ -39,6 +40,11 @@ def check_members(cluster):
 
 def served_serial(host):
     return host.run("openssl s_client -connect 127.0.0.1:2379 </dev/null 2>/dev/null | openssl x509 -noout -serial")
+
+
+def startup_probe(host):
+    manifest = host.path("/etc/kubernetes/manifests/etcd.yaml").read_text()
+    return re.search(r"startupProbe:.*?path: (\S+)", manifest, re.DOTALL)[1]
 
 
 def run_doctor(cluster):
@@ -132,9 +138,12 @@ def operate(lab, cache, _, version="1.34.3"):
     with client.watching("backups and the audit log"):
         for host in cluster.control_plane:
             credentials = f"[default]\naws_access_key_id={access_key}\naws_secret_access_key={secret_key}\n"
-            run("install", "-D", "/dev/stdin", host.path(BACKUP_FILES[1]), stdin=credentials)
+            run("install", "-D", "/dev/stdin", host.path(CREDENTIALS), stdin=credentials)
             guide.run(host, "Enable backups and the audit log", backup=backup)
         assert "/registry/" in guide.run(first, "Enable backups and the audit log", 1)
+    with client.watching("the startup probe"):
+        for host in cluster.control_plane:
+            guide.run(host, "Allow time for a repair")
     shows_report("kubeadm", "Run the doctor", 1, lambda: run_doctor(cluster))
 
     def forget(host):
@@ -144,8 +153,9 @@ def operate(lab, cache, _, version="1.34.3"):
         cluster.power_off(dead := cluster.control_plane[2])
         until("the load balancer", lambda: dead not in cluster.ready)
         shows("kubeadm", "Replace a node", 1, forget(dead))
-        assert "quorate_backup_behind" in cluster.join(BACKUP_FILES).run("curl -sf 127.0.0.1:2381/metrics")
+        assert "quorate_backup_behind" in cluster.join(NODE_FILES).run("curl -sf 127.0.0.1:2381/metrics")
     check_members(cluster)
+    assert [startup_probe(host) for host in cluster.control_plane] == ["/livez"] * 3
 
     with client.watching("point-in-time restore"):
         revision = client.await_write()
@@ -155,9 +165,9 @@ def operate(lab, cache, _, version="1.34.3"):
         later = {name for name, at in client.acknowledged.items() if at > revision}
         client.acknowledged = {name: at for name, at in client.acknowledged.items() if at <= revision}
         guide.run(first, "Restore to a point in time", backup=backup, moment=f"--to-revision={revision}")
-        guide.run(first, "Start the first member")
+        shows("kubeadm", "Start the first member", 1, guide.run(first, "Start the first member"))
         for host in cluster.control_plane[1:]:
-            guide.run(host, "Start each other member", first=first.address)
+            shows("kubeadm", "Start each other member", 1, guide.run(host, "Start each other member", first=first.address))
         assert later and not later & client.stored()
     check_members(cluster)
 
@@ -168,11 +178,11 @@ def operate(lab, cache, _, version="1.34.3"):
         client.await_write()
         cluster.power_off(lost[1])
         guide.run(first, "Stop the control plane")
-        guide.run(first, "Recover from a lost quorum")
+        shows("kubeadm", "Recover from a lost quorum", 1, guide.run(first, "Recover from a lost quorum"))
         guide.run(first, "Start the first member")
         for host in lost:
             forget(host)
-        cluster.join(BACKUP_FILES)
+        cluster.join(NODE_FILES)
     check_members(cluster)
 
     with client.watching("new release of Quorate"):
