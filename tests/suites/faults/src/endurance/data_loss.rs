@@ -48,19 +48,20 @@ impl Injection<'_> {
         let Some(_endangered) = Endangered::try_add(site) else {
             return Ok(());
         };
-        let is_serving = |host| {
-            let is_current = site.host(host).release == Release::Current;
-            is_current && site.revision_at(host).is_ok()
-        };
-        let parts = [Part::Process, Part::Data, Part::Checksums, Part::Space];
-        let Some((host, mut claim)) = self.claim_target(&parts, is_serving) else {
-            return Ok(());
-        };
         let effect = match self.step.kind {
             Kind::CorruptDatabase | Kind::UnreadableDatabase => Effect::DatabaseDamage,
             Kind::CorruptWal | Kind::UnreadableWal => Effect::WalDamage,
             Kind::CorruptChecksums => Effect::ChecksumDamage,
             _ => Effect::NoData,
+        };
+        let can_heal = |host| {
+            let is_current = site.host(host).release == Release::Current;
+            let may_miss_damage = effect == Effect::DatabaseDamage && site.host(host).was_full;
+            is_current && !may_miss_damage && site.revision_at(host).is_ok()
+        };
+        let parts = [Part::Process, Part::Data, Part::Checksums, Part::Space];
+        let Some((host, mut claim)) = self.claim_target(&parts, can_heal) else {
+            return Ok(());
         };
         let span = self.begin(Span::new(effect, &[host]));
         let since = site.now();

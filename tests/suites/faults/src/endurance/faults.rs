@@ -225,7 +225,7 @@ impl<'a> Injection<'a> {
         let _span = self.begin(Span::new(Effect::NoSpace, &[host]));
         self.site.host(host).volume.fill(0)?;
         self.hold();
-        self.site.host(host).volume.free()
+        self.site.host(host).free_space()
     }
 
     /// The leader keeps its WAL for the receiver of a snapshot. If it did so without a limit, it would exit.
@@ -250,7 +250,7 @@ impl<'a> Injection<'a> {
             let _ = self.site.call_any(async |client| client.txn(&request).await);
             self.site.sleep(next.saturating_sub(self.site.now()));
         }
-        self.site.host(host).volume.free()
+        self.site.host(host).free_space()
     }
 
     fn impair_links(&mut self) -> anyhow::Result<()> {

@@ -43,6 +43,8 @@ pub struct Host {
     /// The number of starts, which identifies the current incarnation.
     pub starts: Arc<AtomicU64>,
     pub started_at: Instant,
+    /// The disk has been full since the last start. The member may then lack a checksum file for minutes.
+    pub was_full: bool,
     process: Option<Member>,
     /// The harness has signalled the process to exit.
     is_stopping: bool,
@@ -99,6 +101,7 @@ impl Host {
             extra_fsync_ms: Arc::default(),
             starts: Arc::default(),
             started_at: Instant::now(),
+            was_full: false,
             process: None,
             is_stopping: false,
             restart_at: Instant::now(),
@@ -132,6 +135,12 @@ impl Host {
         }
     }
 
+    /// Ends a full disk.
+    pub fn free_space(&mut self) -> anyhow::Result<()> {
+        self.was_full = true;
+        self.volume.free()
+    }
+
     /// Removes the data directory durably. No process may run.
     pub fn erase(&self) -> std::io::Result<()> {
         if self.data().exists() {
@@ -160,6 +169,7 @@ impl Host {
         } else if self.process.is_none() && self.is_enabled && may_start && Instant::now() >= self.restart_at {
             self.starts.fetch_add(1, Ordering::Relaxed);
             self.started_at = Instant::now();
+            self.was_full = false;
             self.process = Some(self.spec(options, roster).spawn());
             events.push((self.number, Event::Started));
         }
