@@ -1,5 +1,6 @@
 //! Detects that this member is persistently far slower than a quorum of the others.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::report::{Speed, micros};
@@ -44,6 +45,8 @@ pub(super) struct Pace {
     speed: Speed,
     /// Rises by one in a slow period, and falls by two in any other.
     score: u32,
+    /// The causes of the last `slow_periods` slow periods.
+    causes: VecDeque<Cause>,
     slowness: Option<Cause>,
 }
 
@@ -58,6 +61,7 @@ impl Pace {
             scheduling: Mean::default(),
             speed: Speed::default(),
             score: 0,
+            causes: VecDeque::new(),
             slowness: None,
         }
     }
@@ -111,15 +115,61 @@ impl Pace {
         } else {
             None
         };
-        self.score = match cause {
-            Some(_) => self.slow_periods.min(self.score + 1),
-            None => self.score.saturating_sub(2),
-        };
-        self.slowness = match self.score {
-            0 => None,
-            score if score == self.slow_periods => cause,
-            _ => self.slowness,
-        };
+        self.end_period(cause);
         self.speed.is_disk_suspect || is_old_reference || self.slowness == Some(Cause::SlowDisk)
+    }
+
+    fn end_period(&mut self, cause: Option<Cause>) {
+        let Some(cause) = cause else {
+            self.score = self.score.saturating_sub(2);
+            if self.score == 0 {
+                self.slowness = None;
+            }
+            return;
+        };
+        self.causes.push_back(cause);
+        if self.causes.len() > self.slow_periods as usize {
+            self.causes.pop_front();
+        }
+        self.score = self.slow_periods.min(self.score + 1);
+        if self.score == self.slow_periods {
+            // A member that catches up after a snapshot lags for a while, and some of its syncs are slow too. Naming the
+            // last period's cause would send the operator to a healthy disk.
+            let periods = |cause: &Cause| self.causes.iter().filter(|other| *other == cause).count();
+            self.slowness = self.causes.iter().copied().max_by_key(periods);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The slowness after each run of periods with one cause.
+    fn slowness_after<const N: usize>(runs: [(Option<Cause>, u32); N]) -> [Option<Cause>; N] {
+        let mut pace = Pace::new(Duration::from_millis(100), Duration::from_secs(1), 20);
+        runs.map(|(cause, periods)| {
+            (0..periods).for_each(|_| pace.end_period(cause));
+            pace.slowness()
+        })
+    }
+
+    const DISK: Option<Cause> = Some(Cause::SlowDisk);
+    const LAG: Option<Cause> = Some(Cause::Lagging);
+
+    #[test]
+    fn a_few_slow_syncs_of_a_lagging_member_do_not_blame_its_disk() {
+        assert_eq!(slowness_after([(LAG, 19), (DISK, 1), (LAG, 5), (DISK, 2)]), [None, LAG, LAG, LAG]);
+    }
+
+    #[test]
+    fn a_new_cause_is_named_once_it_prevails() {
+        assert_eq!(slowness_after([(LAG, 3600), (DISK, 9), (DISK, 2)]), [LAG, LAG, DISK]);
+    }
+
+    #[test]
+    fn an_earlier_episode_does_not_name_the_next() {
+        let runs = [(DISK, 20), (None, 9), (None, 1), (LAG, 19), (LAG, 1)];
+        assert_eq!(slowness_after(runs), [DISK, DISK, None, None, LAG]);
     }
 }
