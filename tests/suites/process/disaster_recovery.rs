@@ -8,6 +8,7 @@ use etcdutl::log;
 use etcdutl::restore::{Restore, Until, restore};
 
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_LIST, configure, flags, named_spec};
+use testkit::member::MemberSpec;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 async fn member_names(cluster: &Cluster, index: usize) -> Vec<String> {
@@ -25,7 +26,7 @@ async fn a_copy_of_a_running_member_becomes_its_own_cluster_with_the_flag_given_
     let mut cluster = Cluster::start(dir.path(), None);
     cluster.put(0, "key", "copied").await;
     cluster.members[0].take().unwrap().terminate();
-    let copy = testkit::member::MemberSpec::new(dir.path()).with(&["--force-new-cluster", "--force-new-cluster"]);
+    let copy = MemberSpec::new(dir.path()).with(&["--force-new-cluster", "--force-new-cluster"]);
     let mut copying = std::process::Command::new("cp");
     assert!(
         copying
@@ -186,6 +187,62 @@ async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
     cluster.specs[0].arguments.as_mut().unwrap().pop();
     cluster.restart(0);
     assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+async fn a_restored_member_refuses_its_old_wal_directory() {
+    // With the restore's token, the member keeps its IDs. An old WAL that starts after a snapshot looks like damage.
+    for (token, snapshots) in [("restored", 10_000), ("other", 10_000), ("restored", 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (wal, copy) = (dir.path().join("wal"), dir.path().join("copy.db"));
+        let mut spec = MemberSpec::new(dir.path());
+        spec.extra = vec![
+            format!("--wal-dir={}", wal.display()),
+            format!("--initial-cluster-token={token}"),
+            format!("--snapshot-count={snapshots}"),
+        ];
+        let (data, url) = (spec.data.clone(), format!("http://127.0.0.1:{}", spec.peer_port));
+        let mut cluster = Cluster {
+            members: vec![Some(spec.start())],
+            specs: vec![spec],
+            tls: None,
+        };
+        cluster.put(0, "key", "good").await;
+        cluster.members[0].take().unwrap().terminate();
+        fs::copy(data.join("member/snap/db"), &copy).unwrap();
+        cluster.restart(0);
+        cluster.put(0, "key", "bad").await;
+        cluster.members[0].take().unwrap().terminate();
+
+        fs::remove_dir_all(&data).unwrap();
+        let mut options = restore_options(&copy, &data, 0, &format!("default={url}"), url);
+        options.name = "default".to_owned();
+        let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+        restore(&disk, &options, log::nowhere).unwrap();
+        // The flag is still there at the first start, and returns after the member has run without it.
+        for _ in 0..2 {
+            fs::remove_file(&cluster.specs[0].log).unwrap();
+            assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+            assert!(cluster.log(0).contains("could undo the restore"), "{}", cluster.log(0));
+            let flag = cluster.specs[0].extra.remove(0);
+            cluster.restart(0);
+            assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("good"));
+            cluster.members[0].take().unwrap().terminate();
+            cluster.specs[0].extra.insert(0, flag);
+        }
+
+        // A copy of the member's own WAL is accepted, also once it has grown beyond the original.
+        fs::remove_dir_all(&wal).unwrap();
+        fs::create_dir(&wal).unwrap();
+        for file in fs::read_dir(data.join("member/wal")).unwrap().map(Result::unwrap) {
+            fs::copy(file.path(), wal.join(file.file_name())).unwrap();
+        }
+        for _ in 0..2 {
+            cluster.restart(0);
+            assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("good"));
+            cluster.members[0].take().unwrap().terminate();
+        }
+    }
 }
 
 fn restore_options(snapshot: &Path, data_dir: &Path, index: usize, initial: &str, url: String) -> Restore {

@@ -9,7 +9,7 @@ use world::recovery::{RecoveryPath, mark};
 use world::{DynDisk, OpenMode};
 
 use super::damage::NEXT_STEP;
-use super::{Config, Note, OpenError, lost, wal_scan};
+use super::{Config, Note, OpenError, lost, second_wal, wal_scan};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
@@ -66,6 +66,10 @@ pub(super) fn open(
     // Lock the database first, so that the WAL is not read while another process is running.
     let held = if is_nonempty(disk, &path)? { Some(open_file(&file)?) } else { None };
     let found = if had_wal {
+        if let Some(held) = &held {
+            // This comes first, because a WAL that does not fit the database would count as damage, and start a repair.
+            second_wal::check(disk, config, held.backend.consistent_index())?;
+        }
         wal_scan::WalScan::read(disk, config, is_settled)?
     } else {
         wal_scan::WalScan::default()

@@ -16,6 +16,7 @@ pub mod offline;
 pub mod repair;
 mod replay;
 pub mod restore;
+mod second_wal;
 mod v2;
 mod wal_scan;
 
