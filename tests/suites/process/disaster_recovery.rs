@@ -189,7 +189,8 @@ async fn an_empty_member_does_not_take_a_restored_cluster_for_a_new_one() {
     assert_eq!(cluster.get(0, "key", true).await.as_deref(), Some("old"));
 }
 
-#[tokio::test]
+/// Other threads close the connections, for which each shutdown would otherwise wait.
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_member_refuses_its_old_wal_directory() {
     // With the restore's token, the member keeps its IDs. An old WAL that starts after a snapshot looks like damage.
     for (token, snapshots) in [("restored", 10_000), ("other", 10_000), ("restored", 1)] {
