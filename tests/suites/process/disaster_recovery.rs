@@ -224,7 +224,7 @@ async fn a_restored_member_refuses_its_old_wal_directory() {
         for _ in 0..2 {
             fs::remove_file(&cluster.specs[0].log).unwrap();
             assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
-            assert!(cluster.log(0).contains("could undo the restore"), "{}", cluster.log(0));
+            assert!(cluster.log(0).contains("undo a restore"), "{}", cluster.log(0));
             let flag = cluster.specs[0].extra.remove(0);
             cluster.restart(0);
             assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("good"));

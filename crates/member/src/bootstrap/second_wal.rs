@@ -15,7 +15,7 @@ use super::{Config, OpenError, refuse};
 /// database's index `applied` is beyond the end of the original.
 pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Result<(), OpenError> {
     let (given_dir, own_dir) = (config.wal_dir(), config.default_wal_dir());
-    if given_dir == own_dir || !wal::exists(disk, &own_dir)? {
+    if given_dir == own_dir {
         return Ok(());
     }
     let (term, index) = snap::newest_name(disk, &config.snap_dir())?.unwrap_or_default();
@@ -26,19 +26,22 @@ pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Resu
     };
     let own = match wal::read(disk, &own_dir, &start) {
         Ok(own) if last_index(&own, index).is_some_and(|last| last >= applied.0) => own,
-        // The member could not start on that WAL, so it is a leftover.
+        // There is no second WAL, or only a leftover, which may be on a failed disk.
         _ => return Ok(()),
     };
-    let is_copy = wal::segments(disk, &given_dir)? == wal::segments(disk, &own_dir)?
-        && wal::read(disk, &given_dir, &start)
-            .is_ok_and(|given| given.metadata == own.metadata && given.hard_state == own.hard_state);
-    if is_copy {
+    let is_same = |given: ReadOutcome| {
+        given.metadata == own.metadata && given.hard_state == own.hard_state && given.entries == own.entries
+    };
+    // The names come first, so that a long WAL is not read only to be refused.
+    if wal::segments(disk, &given_dir)? == wal::segments(disk, &own_dir)?
+        && wal::read(disk, &given_dir, &start).is_ok_and(is_same)
+    {
         return Ok(());
     }
     refuse(format!(
-        "--wal-dir={given}: the data directory has a different WAL in {own}, which fits its database. After a restore, \
-         replaying the old WAL could undo the restore. If you have copied {own} to {given}, move {own} aside. \
-         Otherwise omit the flag",
+        "--wal-dir={given}: the data directory has a different WAL in {own}, which fits its database. An outdated WAL \
+         could lose writes or undo a restore, so omit the flag. But if the member last ran on a copy of that WAL in \
+         {given}, and has not been restored since, move {own} aside instead",
         given = given_dir.display(),
         own = own_dir.display(),
     ))
