@@ -4,6 +4,7 @@
 //! A merge key is applied at its position in the map, the last of duplicate keys wins, and only the first document is
 //! read. The error messages are those of `yaml.v2`.
 
+mod guard;
 mod resolve;
 mod tree;
 

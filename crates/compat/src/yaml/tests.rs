@@ -1,5 +1,7 @@
 //! The expected results are those of etcd 3.7.4 for the same input.
 
+use world::Rng;
+
 use super::*;
 
 /// Formats a value in a JSON-like notation.
@@ -80,6 +82,53 @@ fn truncated_input_does_not_panic() {
                  >-\r\n  folded\r\n  é\n? [x, {y: 'z'}, \"q\"]\n: - 1\n  - <<: {k: ~}\n...\n---\n- !<tag:x> last\n";
     for (end, _) in text.char_indices() {
         read_text(&text[..end]);
+    }
+}
+
+#[test]
+fn a_block_scalar_may_end_the_file_without_a_newline() {
+    for (text, value) in [
+        ("# für\n|\n  abc", "abc"),
+        (">\n  é", "é"),
+        ("|\n  abc\n    ", "abc\n  "),
+        ("|\n  abc\n  \t", "abc\n\t"),
+        ("|\n  abc\n  \u{a0}", "abc\n\u{a0}"),
+        ("|+\n  abc\n  ", "abc\n"),
+        ("|-\n  abc\n  ", "abc"),
+    ] {
+        assert_eq!(read_text(text), format!("{value:?}"), "{text:?}");
+    }
+}
+
+#[test]
+fn a_tag_before_a_comma_is_a_syntax_error() {
+    // etcd has other results for all but the first, because it reads the comma as a part of the tag.
+    for value in ["[!<a>, b]", "[!a,b]", "{é: !!str, b: c}", "[!,]", "['!a,',!<a,b>,]"] {
+        let error = read(format!("# no!, no\nname: {value}").as_bytes()).unwrap_err();
+        assert_eq!(error.to_string(), "yaml: line 2: did not find expected whitespace or line break");
+    }
+    for (text, value) in [
+        ("a: x!y,z # [!a,b]", r#"{a:"x!y,z"}"#),
+        ("[a!,'[!b,', !!str 1,2]", r#"["a!","[!b,","1",2]"#),
+        ("|-\n  [!a,b]\n", r#""[!a,b]""#),
+        ("[!<tag:yaml.org,2002:str> 7]", r#"["7"]"#),
+        ("a: 1\n---\n[!a,b]", "{a:1}"),
+    ] {
+        assert_eq!(read_text(text), value, "{text}");
+    }
+}
+
+#[test]
+fn random_punctuation_does_not_panic() {
+    let parts = [
+        "!", "!!", "!<", ">", ",", "[", "]", "{", "}", "a", "é", ": ", "- ", "? ", " ", "  ", "\t", "\n", "\r", "|",
+        "|\n ", "+", "2", "'", "\"", "\\", "#", "&", "*", "%", "@", "%TAG ", "\n---\n", "\n...\n", "\u{85}", "\u{a0}",
+        "\u{feff}",
+    ];
+    let mut rng = world::os::SplitMix(1);
+    for _ in 0..50_000 {
+        let text: String = (0..=rng.below(12)).map(|_| parts[rng.below(parts.len() as u64) as usize]).collect();
+        assert!(std::panic::catch_unwind(|| read_text(&text)).is_ok(), "{text:?}");
     }
 }
 

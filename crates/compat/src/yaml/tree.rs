@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use libyaml_safer::{Encoding, Event, EventData, Parser, ScalarStyle};
+use libyaml_safer::{Event, EventData, Parser, ScalarStyle};
 
+use super::guard::{Guarded, PADDING};
 use super::resolve::{Scalar, resolve};
 use super::{Document, Error, MAX_DEPTH, Node, Value};
 
@@ -26,28 +27,17 @@ struct Tree<'t> {
     parser: Parser<&'t [u8]>,
     nodes: Vec<RawNode>,
     anchors: HashMap<String, usize>,
-    /// If `read` appended a final newline, the length of the input in characters, including it.
-    padded_len: Option<u64>,
+    /// See [`Guarded::padding_end`].
+    padding_end: Option<u64>,
 }
 
 pub(super) fn read(text: &str) -> Result<Document, Error> {
-    // libyaml-safer panics if a block scalar ends at EOF without a newline.
-    let lacks_final_newline = text.rsplit(['\n', '\r']).next().is_some_and(|line| !line.trim().is_empty());
-    let padded;
-    let text = if lacks_final_newline {
-        padded = format!("{text}\n");
-        &padded
-    } else {
-        text
-    };
-    let mut parser = Parser::new();
-    parser.set_encoding(Encoding::Utf8);
-    parser.set_input(text.as_bytes());
+    let text = Guarded::new(text);
     let mut tree = Tree {
-        parser,
+        parser: text.parser(),
         nodes: Vec::new(),
         anchors: HashMap::new(),
-        padded_len: lacks_final_newline.then(|| text.chars().count() as u64),
+        padding_end: text.padding_end,
     };
     tree.parser.parse()?;
     if matches!(tree.parser.parse()?.data, EventData::StreamEnd) {
@@ -98,7 +88,7 @@ impl Tree<'_> {
             return Err(Error::at(line, format!("yaml: exceeded max depth of {MAX_DEPTH}")));
         }
         let index = self.nodes.len();
-        let is_last = self.padded_len == Some(event.end_mark.index);
+        let is_last = self.padding_end == Some(event.end_mark.index);
         let (anchor, kind) = match event.data {
             EventData::Alias { anchor } => {
                 let target = self.anchors.get(&anchor).copied();
@@ -114,7 +104,7 @@ impl Tree<'_> {
                 style,
                 ..
             } => {
-                if is_last && matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) && value.ends_with('\n') {
+                if is_last && matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) && value.ends_with(PADDING) {
                     value.pop();
                 }
                 let scalar = Scalar {
