@@ -63,6 +63,8 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     let startup = options.checksums.as_ref().map(begin).transpose()?;
     if !options.read_only {
         create_buckets(&db)?;
+    } else if options.verify {
+        missing_buckets(&db.begin_read())?;
     }
     let base = db.begin_read();
     let newest = newest_revision(&base);
@@ -76,9 +78,23 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     Ok(Shared::new(db, newest, applied, options.batch_limit.max(1), startup))
 }
 
-pub(crate) fn missing_buckets(base: &bolt::ReadTx) -> Result<Vec<Bucket>, BackendError> {
+/// For a database that a member has opened before, which created all buckets. The checksums do not reveal the loss of
+/// an empty bucket, because they cover only entries.
+pub(crate) fn require_buckets(base: &bolt::ReadTx) -> Result<(), BackendError> {
+    match missing_buckets(base)?.first() {
+        Some(bucket) => Err(BackendError::MissingBucket(bucket.title())),
+        None => Ok(()),
+    }
+}
+
+/// The buckets that a member must create. It fails if a value has taken the name of one: bbolt stores no value at the
+/// top level, so that is a bucket with a corrupt flag.
+fn missing_buckets(base: &bolt::ReadTx) -> Result<Vec<Bucket>, BackendError> {
     let mut missing = Vec::new();
     for bucket in Bucket::ALL {
+        if base.root().get(bucket.name())?.is_some() {
+            return Err(BackendError::MissingBucket(bucket.title()));
+        }
         if base.bucket(bucket.name())?.is_none() {
             missing.push(bucket);
         }

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use crate::{BackendError, Bucket, ReadView, RevisionKey};
+use crate::{BackendError, Bucket, ReadView, RevisionKey, open};
 
 pub(crate) use file::{Journal, Sums};
 pub use file::{Unusable, remove as remove_checksums, unverified_marker};
@@ -231,8 +231,9 @@ impl ReadView {
     /// Verifies the base commit's buckets other than `key`, and returns their checksum.
     ///
     /// # Errors
-    /// They are damaged.
+    /// One of them is damaged or missing.
     pub fn verify_small_buckets(&self) -> Result<u64, BackendError> {
+        open::require_buckets(self.base()).map_err(|error| self.damaged(error))?;
         let sum = sum_small_buckets(self.base()).map_err(|error| self.damaged(error))?;
         match self.checks() {
             Some(checks) if checks.sums.small != sum => Err(checks.fail(SMALL_BUCKETS_DIFFER)),

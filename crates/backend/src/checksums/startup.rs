@@ -12,7 +12,7 @@ use super::table::Table;
 use super::{
     Checks, Checksums, Entry, Journal, Position, SMALL_BUCKETS_DIFFER, Sums, Unusable, VisitOutlines, sum_small_buckets,
 };
-use crate::{BackendError, Bucket, RevisionKey, open, schema};
+use crate::{BackendError, RevisionKey, open, schema};
 
 /// The state between opening the database and reading its keys.
 pub(crate) struct Startup {
@@ -61,8 +61,8 @@ impl Startup {
                 stored = Err(Unusable::Stale);
             } else if sum_small_buckets(base)? != sums.small {
                 return Err(BackendError::Damaged(SMALL_BUCKETS_DIFFER.to_owned()));
-            } else if let Some(bucket) = open::missing_buckets(base)?.first().map(|bucket| Bucket::title(*bucket)) {
-                return Err(BackendError::MissingBucket(bucket));
+            } else {
+                open::require_buckets(base)?;
             }
         }
         Ok(Startup {

@@ -332,6 +332,47 @@ fn a_second_image_of_an_index_replaces_the_first_only_if_it_is_valid() {
     assert!(disk.read_file(&file.received(index)).expect("it exists") == bytes);
 }
 
+/// A digest covers only entries, so it does not change if an empty bucket loses its name or its flag.
+#[test]
+fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
+    const PAGE: usize = 4096;
+    let mut leader = leader();
+    let (config, outgoing) = (learner_config(&leader), take(&mut leader));
+    let hash = leader.parts.backend.view().hash().expect("a hash");
+    let mut intact = vec![0; outgoing.image_size() as usize];
+    outgoing.read_image(0, &mut intact).expect("reads");
+    // Each list starts its page, and this is its last empty bucket. Free pages hold older lists.
+    let ends = (0..intact.len()).filter(|at| intact[*at..].starts_with(b"members_removed"));
+    let offsets: Vec<usize> = ends.flat_map(|end| end - end % PAGE..=end).collect();
+
+    for context in [Some(outgoing.verify().expect("a digest")), None] {
+        let has_digest = context.is_some();
+        let incoming = Incoming::of(&raftpb::Message {
+            snapshot: Some(outgoing.snapshot().clone()),
+            context,
+            ..raftpb::Message::default()
+        });
+        let mut rejected = 0;
+        for offset in &offsets {
+            let disk = SimDisk::new();
+            let file = file(&disk.dyn_disk(), &config);
+            let path = file.received(outgoing.index().0);
+            disk.install_file(&path, &intact).expect("installs");
+            disk.flip_bits(&path, *offset as u64, 1);
+            if incoming.check(&file).is_err() {
+                rejected += 1;
+                continue;
+            }
+            let opened = backend::Backend::open(&file.disk, &path, file.options.clone());
+            let (backend, _) = opened.unwrap_or_else(|error| panic!("byte {offset}: {error}"));
+            if has_digest {
+                assert_eq!(backend.view().hash().expect("a hash"), hash, "byte {offset}");
+            }
+        }
+        assert!(rejected > 100, "{rejected}");
+    }
+}
+
 /// After a failed sync of the `snap` directory, every later one fails too. A member that kept running would refuse all
 /// snapshots, and stay behind for good.
 #[test]
