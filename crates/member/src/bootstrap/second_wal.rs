@@ -4,12 +4,15 @@
 //! Replaying that WAL would bring back the discarded writes. The IDs do not reveal this, because a restore with the same
 //! flags derives the same ones.
 
+use std::path::Path;
+
 use api::RaftIndex;
+use api::pb::raftpb::Entry;
 use api::pb::walpb;
-use wal::{ReadOutcome, snap};
+use wal::{ReadOutcome, WalError};
 use world::DynDisk;
 
-use super::{Config, OpenError, refuse};
+use super::{Config, OpenError, refuse, wal_scan};
 
 /// A WAL that was copied to `--wal-dir` passes. It equals its original at first, and once the member has run, the
 /// database's index `applied` is beyond the end of the original.
@@ -18,16 +21,10 @@ pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Resu
     if given_dir == own_dir {
         return Ok(());
     }
-    let (term, index) = snap::newest_name(disk, &config.snap_dir())?.unwrap_or_default();
-    let start = walpb::Snapshot {
-        index: Some(index),
-        term: Some(term),
-        conf_state: None,
-    };
-    let own = match wal::read(disk, &own_dir, &start) {
-        Ok(own) if last_index(&own, index).is_some_and(|last| last >= applied.0) => own,
+    let named = wal_scan::named_snapshot(disk, config)?;
+    let Ok(Some((start, own))) = read_if_reaching(disk, &own_dir, named, applied) else {
         // There is no second WAL, or only a leftover, which may be on a failed disk.
-        _ => return Ok(()),
+        return Ok(());
     };
     let is_same = |given: ReadOutcome| {
         given.metadata == own.metadata && given.hard_state == own.hard_state && given.entries == own.entries
@@ -47,10 +44,21 @@ pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Resu
     ))
 }
 
-/// `None` if the WAL ends before the disk snapshot at `start`.
-fn last_index(log: &ReadOutcome, start: u64) -> Option<u64> {
-    match log.entries.last() {
-        Some(entry) => Some(entry.index()),
-        None => log.start_found.then_some(start),
-    }
+/// Returns a disk snapshot and the WAL after it, or `None` if the WAL ends before `applied`.
+fn read_if_reaching(
+    disk: &DynDisk,
+    dir: &Path,
+    named: walpb::Snapshot,
+    applied: RaftIndex,
+) -> Result<Option<(walpb::Snapshot, ReadOutcome)>, WalError> {
+    // A member can stop between writing a `.snap` file and its WAL record. If no entry follows either, reading from
+    // that snapshot finds nothing, as it does in a leftover.
+    let start = if named.index() < applied.0 {
+        named
+    } else {
+        wal_scan::recorded_snapshot(disk, dir)?
+    };
+    let log = wal::read(disk, dir, &start)?;
+    let last = log.entries.last().map_or(start.index(), Entry::index);
+    Ok((last >= applied.0).then_some((start, log)))
 }

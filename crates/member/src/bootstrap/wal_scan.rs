@@ -1,5 +1,7 @@
 //! Finds the disk snapshot that the WAL continues from, and opens the WAL there.
 
+use std::path::Path;
+
 use api::pb::walpb;
 use wal::{Scanned, WalError, snap};
 use world::DynDisk;
@@ -26,15 +28,10 @@ impl WalScan {
         {
             return WalScan::search(disk, config);
         }
-        let (term, index) = snap::newest_name(disk, &config.snap_dir())?.unwrap_or_default();
-        let named = walpb::Snapshot {
-            index: Some(index),
-            term: Some(term),
-            conf_state: None,
-        };
+        let named = named_snapshot(disk, config)?;
         match Scanned::read(disk, &config.wal_dir(), &named, is_settled) {
             Ok(scanned) => {
-                let newest = scanned.newest_snapshot().filter(|newest| newest.index() == index);
+                let newest = scanned.newest_snapshot().filter(|newest| newest.index() == named.index());
                 if let Some(snapshot) = newest.cloned() {
                     let scanned = Some(scanned);
                     return Ok(WalScan { snapshot, scanned });
@@ -48,9 +45,8 @@ impl WalScan {
     }
 
     fn search(disk: &DynDisk, config: &Config) -> Result<WalScan, OpenError> {
-        let valid = wal::valid_snapshots(disk, &config.wal_dir())?;
         Ok(WalScan {
-            snapshot: valid.into_iter().max_by_key(walpb::Snapshot::index).unwrap_or_default(),
+            snapshot: recorded_snapshot(disk, &config.wal_dir())?,
             scanned: None,
         })
     }
@@ -61,4 +57,20 @@ impl WalScan {
             None => wal::Wal::open_with(disk, &config.wal_dir(), &self.snapshot, config.wal_options),
         }
     }
+}
+
+/// The disk snapshot that the newest `.snap` file names. The WAL may lack its record.
+pub(super) fn named_snapshot(disk: &DynDisk, config: &Config) -> Result<walpb::Snapshot, OpenError> {
+    let (term, index) = snap::newest_name(disk, &config.snap_dir())?.unwrap_or_default();
+    Ok(walpb::Snapshot {
+        index: Some(index),
+        term: Some(term),
+        conf_state: None,
+    })
+}
+
+/// The newest disk snapshot that the WAL in `dir` records and commits. This reads all segments.
+pub(super) fn recorded_snapshot(disk: &DynDisk, dir: &Path) -> Result<walpb::Snapshot, WalError> {
+    let valid = wal::valid_snapshots(disk, dir)?;
+    Ok(valid.into_iter().max_by_key(walpb::Snapshot::index).unwrap_or_default())
 }

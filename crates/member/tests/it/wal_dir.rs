@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use api::pb::etcdserverpb as pb;
+use api::pb::{etcdserverpb as pb, raftpb};
 use bytes::Bytes;
 use member::bootstrap::Config;
 use member::propose::Body;
+use member::snapshot::Outgoing;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
@@ -141,4 +142,67 @@ fn startup_fails_if_the_wal_is_in_another_directory() {
         text.contains("there is no WAL in /m1/member/wal") && text.contains("--wal-dir"),
         "{text}"
     );
+}
+
+/// Runs a member for one write, and returns a disk snapshot of the state in which it has stopped.
+fn run(disk: &SimDisk, config: &Config, key: &'static str) -> raftpb::Snapshot {
+    let mut node = Node::start(&disk.dyn_disk(), config, 1).expect("starts");
+    put(&mut node, key);
+    node.commit().expect("commits");
+    let snapshot = Outgoing::take(&node.parts.backend).expect("a snapshot").snapshot().clone();
+    node.stop().expect("stops");
+    snapshot
+}
+
+fn copy_wal(disk: &SimDisk, from: &Config, to: &Config) {
+    for name in wal::segments(&disk.dyn_disk(), &from.wal_dir()).expect("a WAL") {
+        let content = disk.read_file(&from.wal_dir().join(name.to_string())).expect("a segment");
+        disk.install_file(&to.wal_dir().join(name.to_string()), &content).expect("a copy");
+    }
+}
+
+#[test]
+fn an_outdated_wal_is_refused_also_after_an_unfinished_disk_snapshot() {
+    let disk = SimDisk::new();
+    let (inside, outside) = (member("m1", None), member("m1", Some("/log")));
+    run(&disk, &inside, "old");
+    copy_wal(&disk, &inside, &outside);
+    let snapshot = run(&disk, &inside, "new");
+    let text = refusal(&disk.dyn_disk(), &outside);
+    assert!(text.contains("undo a restore"), "{text}");
+
+    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("a file without its WAL record");
+    let text = refusal(&disk.dyn_disk(), &outside);
+    assert!(text.contains("undo a restore"), "{text}");
+    assert!(holds(
+        &Node::start(&disk.dyn_disk(), &inside, 2).expect("starts without the flag"),
+        "new"
+    ));
+}
+
+#[test]
+fn a_wal_that_differs_only_in_an_entry_is_refused() {
+    let disk = SimDisk::new();
+    let (inside, outside) = (member("m1", None), member("m1", Some("/log")));
+    run(&disk, &outside, "old");
+    disk.remove_dir_all(&inside.data_dir).expect("removes");
+    run(&disk, &inside, "new");
+    let text = refusal(&disk.dyn_disk(), &outside);
+    assert!(text.contains("undo a restore"), "{text}");
+}
+
+#[test]
+fn the_original_of_a_copied_wal_does_not_prevent_a_start() {
+    let disk = SimDisk::new();
+    let (inside, outside) = (member("m1", None), member("m1", Some("/log")));
+    let mut snapshot = run(&disk, &inside, "first");
+    copy_wal(&disk, &inside, &outside);
+    for key in ["second", "third"] {
+        wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("a file without its WAL record");
+        snapshot = run(&disk, &outside, key);
+    }
+    let original = wal::segments(&disk.dyn_disk(), &inside.wal_dir()).expect("a WAL")[0];
+    disk.install_file(&inside.wal_dir().join(original.to_string()), &[0xff; 100])
+        .expect("corrupts");
+    assert!(holds(&Node::start(&disk.dyn_disk(), &outside, 2).expect("starts"), "third"));
 }
