@@ -48,17 +48,16 @@ pub(super) fn check(disk: &DynDisk, config: &Config, applied: RaftIndex) -> Resu
 fn read_if_reaching(
     disk: &DynDisk,
     dir: &Path,
-    named: walpb::Snapshot,
+    mut start: walpb::Snapshot,
     applied: RaftIndex,
 ) -> Result<Option<(walpb::Snapshot, ReadOutcome)>, WalError> {
-    // A member can stop between writing a `.snap` file and its WAL record. If no entry follows either, reading from
-    // that snapshot finds nothing, as it does in a leftover.
-    let start = if named.index() < applied.0 {
-        named
-    } else {
-        wal_scan::recorded_snapshot(disk, dir)?
-    };
-    let log = wal::read(disk, dir, &start)?;
+    let mut log = wal::read(disk, dir, &start)?;
+    // A member can stop between writing a `.snap` file and its WAL record. If no entry follows either, the read finds
+    // nothing, although the WAL may reach that snapshot.
+    if !log.start_found && log.entries.is_empty() && start.index() >= applied.0 {
+        start = wal_scan::recorded_snapshot(disk, dir)?;
+        log = wal::read(disk, dir, &start)?;
+    }
     let last = log.entries.last().map_or(start.index(), Entry::index);
     Ok((last >= applied.0).then_some((start, log)))
 }
