@@ -21,7 +21,7 @@ impl Guarded {
         let mut text = text.to_owned();
         let mut padding_end = None;
         // The parser panics if the file ends within a line of a block scalar, or within an escape sequence.
-        if !text.ends_with(['\n', '\r']) {
+        if !text.ends_with(['\n', '\r', PADDING]) {
             text.push(PADDING);
             padding_end = Some(text.len() as u64);
         }

@@ -90,6 +90,7 @@ fn a_block_scalar_may_end_the_file_without_a_newline() {
     for (text, value) in [
         ("# für\n|\n  abc", "abc"),
         (">\n  é", "é"),
+        ("|\n  abc\u{2028}", "abc\u{2028}"),
         ("|\n  abc\n    ", "abc\n  "),
         ("|\n  abc\n  \t", "abc\n\t"),
         ("|\n  abc\n  \u{a0}", "abc\n\u{a0}"),
@@ -102,7 +103,7 @@ fn a_block_scalar_may_end_the_file_without_a_newline() {
 
 #[test]
 fn a_tag_before_a_comma_is_a_syntax_error() {
-    // etcd has other results for all but the first, because it reads the comma as a part of the tag.
+    // Unless the tag is verbatim, etcd reads the comma as a part of it, and reports a later syntax error.
     for value in ["[!<a>, b]", "[!a,b]", "{é: !!str, b: c}", "[!,]", "['!a,',!<a,b>,]"] {
         let error = read(format!("# no!, no\nname: {value}").as_bytes()).unwrap_err();
         assert_eq!(error.to_string(), "yaml: line 2: did not find expected whitespace or line break");
