@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use api::pb::{raftpb, walpb};
 use api::{RaftIndex, Term};
-use backend::{Backend, BackendError, Digest};
+use backend::{Backend, BackendError, Digest, schema};
 use wal::snap::{self, Saved};
 use wal::{ReceivedDatabase, SnapError, Wal, WalBatch, WalError};
 use world::{DynDisk, fail};
@@ -129,7 +129,13 @@ impl Incoming {
                 BackendError::Damaged("the received copy differs from the one that was sent".to_owned()).into(),
             );
         }
-        self.validate(&received, path).map(|_| ())
+        self.validate(&received, path)?;
+        // The install decodes these only after it has replaced the database, when an error is fatal.
+        let view = received.view();
+        schema::read_alarms(&view)?;
+        schema::read_auth(&view)?;
+        schema::read_leases(&view)?;
+        Ok(())
     }
 
     /// Checks that the database has reached this snapshot's index, and that this version supports it. Returns its

@@ -373,6 +373,24 @@ fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
     }
 }
 
+/// An etcd leader neither verifies its database nor sends a digest.
+#[test]
+fn an_image_with_an_undecodable_lease_user_role_or_alarm_is_rejected() {
+    for bucket in [Bucket::Lease, Bucket::AuthUsers, Bucket::AuthRoles, Bucket::Alarm] {
+        let mut leader = leader();
+        let mut batch = Batch::new();
+        batch.put(bucket, vec![0xff; 8], vec![0xff; 8]);
+        leader.parts.backend.append(batch);
+        let (disk, config) = (SimDisk::new().dyn_disk(), learner_config(&leader));
+        let _node = Node::open(&disk, &config, 1).expect("opens");
+        let outgoing = take(&mut leader);
+        write_image(&disk, &outgoing, &config).expect("writes");
+        let checked = Incoming::new(outgoing.snapshot().clone()).check(&file(&disk, &config));
+        let error = checked.expect_err("is rejected").to_string();
+        assert!(error.starts_with(&format!("bucket {}, key", bucket.title())), "{error}");
+    }
+}
+
 /// After a failed sync of the `snap` directory, every later one fails too. A member that kept running would refuse all
 /// snapshots, and stay behind for good.
 #[test]
@@ -407,7 +425,7 @@ fn parts_omit_free_pages_and_are_accepted_in_any_order_but_only_complete() {
     let (mut leader, mut rng) = (leader(), SplitMix(3));
     send_random_requests(&mut leader, &mut rng, 20);
     // Large values that do not compress, of which those in the middle are deleted again.
-    let keys = [Bucket::Auth, Bucket::Alarm, Bucket::AuthRoles].map(|bucket| (bucket, "large"));
+    let keys = [Bucket::Auth, Bucket::Alarm, Bucket::Cluster].map(|bucket| (bucket, "large"));
     let change = |leader: &mut Node, (bucket, key): (Bucket, &'static str), value: Option<Vec<u8>>| {
         let mut batch = Batch::new();
         match value {
