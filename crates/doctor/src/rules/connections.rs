@@ -87,7 +87,8 @@ static FAULTS: [Fault; 19] = [
         "TLS handshakes fail: a certificate's subject alternative names lack the host's name or address.",
         [
             "Reissue the member's --cert-file with that name, or connect to a name that it has.",
-            "Reissue the --peer-cert-file with the host of that member's peer URL.",
+            "Reissue the --peer-cert-file with the host of that member's peer URL, and with the address from which it \
+             connects, which differs under NAT. The log shows that address under \"rejected connection\".",
         ],
     ),
     refusal(
