@@ -1,4 +1,4 @@
-//! gofail's HTTP API, which sets, lists and clears failpoints at run time. Requires the `failpoints` feature.
+//! gofail's HTTP API, which sets, lists and clears failpoints at run time. Only builds with failpoints have it.
 //!
 //! `GOFAIL_HTTP=127.0.0.1:22381` enables it, as in a Go binary built with gofail, so etcd's robustness tests can drive
 //! Quorate. The server is blocking HTTP/1.1 on its own threads, because it must respond while the rest of the process

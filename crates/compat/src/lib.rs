@@ -9,7 +9,7 @@ mod deprecated;
 pub mod duration;
 pub mod errno;
 pub mod fields;
-#[cfg(any(test, feature = "failpoints"))]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub mod gofail;
 pub mod goflag;
 pub mod gojson;

@@ -10,6 +10,7 @@ mod throttling;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use compat::signals;
 
@@ -50,14 +51,18 @@ fn notify(socket: &[u8], message: &[u8]) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(message, &address).map(drop)
 }
 
+/// Until this is set, a development build does not pay for the change of threads in [`failpoint`].
+static MAY_BE_ARMED: AtomicBool = AtomicBool::new(false);
+
 /// Arms the failpoints in `GOFAIL_FAILPOINTS`, and serves gofail's HTTP API at `GOFAIL_HTTP`. It does nothing in builds
 /// without failpoints. Call it before anything that has a failpoint.
 ///
 /// # Errors
 /// gofail's error message. The process should then exit.
 pub fn arm_failpoints() -> Result<(), String> {
-    #[cfg(feature = "failpoints")]
+    #[cfg(any(debug_assertions, feature = "failpoints"))]
     {
+        MAY_BE_ARMED.store(true, Ordering::Relaxed);
         world::fail::arm_from_env().map_err(|error| error.to_string())?;
         compat::gofail::serve_from_env().map_err(|error| error.to_string())?;
     }
@@ -67,7 +72,7 @@ pub fn arm_failpoints() -> Result<(), String> {
 /// Evaluates a failpoint from async code. It runs on a blocking thread, so that a sleep there does not delay this
 /// thread's other calls.
 pub async fn failpoint(name: &'static str) {
-    if cfg!(feature = "failpoints") {
+    if cfg!(feature = "failpoints") || cfg!(debug_assertions) && MAY_BE_ARMED.load(Ordering::Relaxed) {
         // The only possible error is a panic, which ends the process.
         let _ = tokio::task::spawn_blocking(move || world::fail::point(name)).await;
     }

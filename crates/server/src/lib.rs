@@ -57,7 +57,9 @@ pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
 
 fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 {
     host::raise_file_limit();
-    if let Err(error) = host::arm_failpoints() {
+    if cfg!(feature = "gofail")
+        && let Err(error) = host::arm_failpoints()
+    {
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
     match config::load(arguments, environment).and_then(prepare) {

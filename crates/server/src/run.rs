@@ -19,6 +19,10 @@ const EXTENSION: Duration = Duration::from_secs(30);
 /// # Errors
 /// When it cannot start.
 pub fn run(prepared: &Prepared) -> Result<(), RunError> {
+    if cfg!(debug_assertions) {
+        let advice = field("advice", "install a package, or build with cargo build --release -p etcd");
+        log::warn("this is a development build: do not use it for production or benchmarks", &[advice]);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     host::internal::survive_read_errors()?;
     runtime.block_on(async {

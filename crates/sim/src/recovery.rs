@@ -8,7 +8,7 @@ pub use crate::deprecated::recovery::*;
 pub fn exemption(path: RecoveryPath) -> Option<&'static str> {
     Some(match path {
         RecoveryPath::VoterCorrected => {
-            "only databases of etcd 3.5 record a voter as a learner (`crates/member/tests/it/sets.rs`)"
+            "only databases of etcd 3.5 record a voter as a learner (`tests/suites/integration/member/sets.rs`)"
         }
         RecoveryPath::LeaseMissing => "only databases of older etcd releases have keys with a missing lease",
         RecoveryPath::FileShort => "requires a page size below the host's",

@@ -1,14 +1,16 @@
 //! Failpoints: named points at which a test makes the process sleep, fail or panic, with gofail's names and terms.
 //!
-//! `fail::point("walBeforeSync")` compiles to nothing unless the `failpoints` feature is on. Terms come from
-//! `GOFAIL_FAILPOINTS`, or over HTTP (`GOFAIL_HTTP`, in `compat`). Production logic must never depend on a failpoint.
+//! In a release build, `fail::point("walBeforeSync")` compiles to nothing unless the `failpoints` feature is on. A
+//! development build has the points, so that it shares its crates with the tests, but only the tests' server arms them.
+//! Terms come from `GOFAIL_FAILPOINTS`, or over HTTP (`GOFAIL_HTTP`, in `compat`). Production logic must never depend on
+//! a failpoint.
 
-#[cfg(any(test, feature = "failpoints"))]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 mod registry;
-#[cfg(any(test, feature = "failpoints"))]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 mod terms;
 
-#[cfg(any(test, feature = "failpoints"))]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub use registry::{Error, Point, arm_from_env, arm_list, list, point, register, remove, set, set_and_then, status};
 
 /// The failpoints of etcd 3.7.4 (`tests/data/contract/failpoints.tsv`) that Quorate has, each at the equivalent step.
@@ -57,9 +59,9 @@ pub const NAMES: &[&str] = &[
     "walBeforeSync",
 ];
 
-#[cfg(not(any(test, feature = "failpoints")))]
+#[cfg(not(any(debug_assertions, feature = "failpoints")))]
 #[inline(always)]
-/// Does nothing, because the `failpoints` feature is off.
+/// Does nothing, because this build has no failpoints.
 pub fn point(_name: &'static str) -> Option<String> {
     None
 }

@@ -7,7 +7,7 @@ mod database;
 mod diagnostics;
 mod json;
 mod lifecycle;
-#[path = "../../../crates/member/tests/it/node.rs"]
+#[path = "../../../tests/suites/integration/member/node.rs"]
 #[allow(dead_code)] // The member's own tests use the rest.
 mod node;
 mod parts;

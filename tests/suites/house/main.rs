@@ -11,8 +11,8 @@ fn root() -> PathBuf {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
     manifest
         .ancestors()
-        .nth(2)
-        .expect("crates/api is two levels below the root")
+        .nth(3)
+        .expect("this package is three levels below the root")
         .to_owned()
 }
 

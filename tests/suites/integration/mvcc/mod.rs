@@ -1,0 +1,15 @@
+//! Tests of the crate `mvcc`.
+
+mod common;
+mod compaction;
+mod corruption;
+mod crash;
+mod cursors;
+mod fixtures;
+mod history;
+mod model;
+mod outlines;
+mod readers;
+mod units;
+mod usage;
+mod watch;

@@ -1,0 +1,5 @@
+//! Tests of the crate `raft`.
+
+mod model;
+mod rules;
+mod scripts;

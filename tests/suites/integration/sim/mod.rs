@@ -1,0 +1,4 @@
+//! Tests of the simulator, and of the product in it.
+
+mod checkers;
+mod cluster;
