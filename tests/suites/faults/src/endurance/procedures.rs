@@ -22,7 +22,7 @@ use crate::history::History;
 
 const ALREADY_DONE: [&str; 3] = ["already exists", "not found", "not granted"];
 
-/// Does nothing if the operator is busy with another procedure until `window_end`.
+/// Does nothing if the operator is busy with another procedure until `window_end`, unless the step is required.
 pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyhow::Result<()> {
     let mut rng = SimRng::new(step.seed);
     let is_exclusive = matches!(
@@ -30,7 +30,7 @@ pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyh
         Kind::RotateCa | Kind::ChangeMembers | Kind::SwapForEtcd | Kind::SwapForPrevious
     );
     let _operator = is_exclusive.then(|| lock(&site.operator));
-    if site.now() > window_end {
+    if site.now() > window_end && !step.is_required {
         return Ok(());
     }
     let span = site.begin(Span {

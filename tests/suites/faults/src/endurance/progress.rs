@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::faults::AIMED;
 use super::journal::{Effect, Event, Journal, Span, Time};
 use super::resources::Usage;
+use super::schedule::Kind;
 
 const FILE: &str = "progress.json";
 
@@ -101,6 +102,13 @@ impl fmt::Display for Totals {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts: Vec<String> = self.counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
         writeln!(out, "{}", counts.join(", "))?;
+        let missing: Vec<&str> = Kind::all()
+            .map(Kind::name)
+            .filter(|name| !self.counts.contains_key(*name))
+            .collect();
+        if !missing.is_empty() {
+            writeln!(out, "not in this run: {}", missing.join(", "))?;
+        }
         write!(
             out,
             "{} faults ({} overlapping, {} aimed), {} writes, longest pause with an intact majority {:.2} s, {} violations",

@@ -58,13 +58,29 @@ const CALM_PERIOD: u64 = 4;
 /// each of those comes with a second fault that hits the repair or the join.
 const HEALING_WINDOW: u64 = 2;
 const HEALING_INTERVAL: Duration = Duration::from_secs(15);
-/// The procedures of those two windows. They restart no member.
+/// The procedures that those two windows choose from. They restart no member.
 const CALM_KINDS: [Kind; 5] = [
     Kind::Compact,
     Kind::Defragment,
     Kind::ChangeUsers,
     Kind::Restore,
     Kind::RotateCertificates,
+];
+
+/// Every window that is not calm has each of these at least once, whatever its seed chooses.
+const BASIC_KINDS: [Kind; 12] = [
+    Kind::Kill,
+    Kind::Term,
+    Kind::Pause,
+    Kind::PowerLoss,
+    Kind::Isolate,
+    Kind::FullDisk,
+    Kind::CorruptDatabase,
+    Kind::Compact,
+    Kind::Defragment,
+    Kind::MoveLeader,
+    Kind::ChangeMembers,
+    Kind::SwapForEtcd,
 ];
 
 /// Each fault's name, and its weight among the faults of a window. `starved-member` fills a calm window instead.
@@ -155,6 +171,8 @@ pub struct Step {
     pub aim: Aim,
     /// For all further choices.
     pub seed: u64,
+    /// A required step waits for a free target, even beyond the window's end. Any other one is dropped without one.
+    pub is_required: bool,
 }
 
 /// Chooses some of `kinds`, and returns their steps in the order of time.
@@ -180,6 +198,7 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
             duration: length,
             aim: Aim::Any,
             seed: rng.next_u64(),
+            is_required: false,
         });
     }
     for kind in chosen {
@@ -205,6 +224,7 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
                 duration: duration(kind, aim, &mut rng).min(length - at + Duration::from_secs(1)),
                 aim,
                 seed: rng.next_u64(),
+                is_required: false,
             });
         }
     }
@@ -215,8 +235,36 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
                 .filter(|step| kinds.contains(&step.kind)),
         );
     }
+    if !is_calm {
+        for kind in BASIC_KINDS.into_iter().filter(|kind| kinds.contains(kind)) {
+            require(kind, &mut steps, length, &mut rng);
+        }
+    }
     steps.sort_by_key(|step| step.at);
     steps
+}
+
+/// Marks an early step of this kind as required, or adds one.
+fn require(kind: Kind, steps: &mut Vec<Step>, length: Duration, rng: &mut SimRng) {
+    // A member whose disk was full is no target for corruption until it restarts, so later there may be none.
+    let latest = if kind == Kind::CorruptDatabase {
+        length / 20
+    } else {
+        length * 2 / 3
+    };
+    if let Some(step) = steps.iter_mut().find(|step| step.kind == kind && step.at <= latest) {
+        step.is_required = true;
+        return;
+    }
+    let aim = rng.pick(&[Aim::Any, Aim::Leader]);
+    steps.push(Step {
+        at: latest.mul_f64(fraction(rng)),
+        kind,
+        duration: duration(kind, aim, rng),
+        aim,
+        seed: rng.next_u64(),
+        is_required: true,
+    });
 }
 
 fn interrupted_healings(length: Duration, rng: &mut SimRng) -> Vec<Step> {
@@ -241,6 +289,7 @@ fn interrupted_healings(length: Duration, rng: &mut SimRng) -> Vec<Step> {
                 duration,
                 aim,
                 seed,
+                is_required: false,
             });
         }
         at += HEALING_INTERVAL;
@@ -278,6 +327,19 @@ mod tests {
         assert_eq!(plan(1, 2, LENGTH, &kinds), plan(1, 2, LENGTH, &kinds));
         assert_ne!(plan(1, 2, LENGTH, &kinds), plan(2, 1, LENGTH, &kinds));
         assert_ne!(plan(1, 2, LENGTH, &kinds), plan(1, 3, LENGTH, &kinds));
+    }
+
+    #[test]
+    fn every_seed_requires_the_basic_kinds_unless_the_window_is_calm() {
+        let kinds: Vec<Kind> = Kind::all().collect();
+        for (seed, window) in (0..200).zip((1..=CALM_PERIOD).cycle()) {
+            let steps = plan(seed, window, LENGTH, &kinds);
+            for kind in BASIC_KINDS {
+                let is_required = steps.iter().any(|step| step.kind == kind && step.is_required && step.at < LENGTH);
+                assert_eq!(is_required, window != CALM_PERIOD, "{kind:?} with seed {seed}");
+            }
+        }
+        assert!(plan(1, 1, LENGTH, &[Kind::Pause]).iter().all(|step| step.kind == Kind::Pause));
     }
 
     #[test]

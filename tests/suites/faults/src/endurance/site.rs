@@ -288,7 +288,7 @@ impl Site {
         self.deadline_ms.store(deadline.as_millis() as u64, Ordering::Relaxed);
     }
 
-    fn check_deadline(&self, waiting_for: &str) -> anyhow::Result<()> {
+    pub fn check_deadline(&self, waiting_for: &str) -> anyhow::Result<()> {
         if self.is_aborted() || self.now().as_millis() as u64 > self.deadline_ms.load(Ordering::Relaxed) {
             bail!("long after the last fault, the harness still waits for {waiting_for}");
         }

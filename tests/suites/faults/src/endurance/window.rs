@@ -3,6 +3,7 @@
 //! Nothing but a checksum of the keys outlasts a window, so memory stays bounded.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,14 +105,8 @@ impl Window {
             let mut next_round = begin;
             while !site.is_aborted() && (site.now() < end || threads.iter().any(|thread| !thread.is_finished())) {
                 while let Some(step) = steps.next_if(|step| begin + step.at <= site.now()) {
-                    threads.push(scope.spawn(move || {
-                        let result = if step.kind.is_fault() {
-                            Injection::aim(site, step, end).run()
-                        } else {
-                            procedures::run(site, history, step, end)
-                        };
-                        report(site, step.kind.name(), result);
-                    }));
+                    let run = move || report(site, step.kind.name(), run_step(site, history, step, begin..end));
+                    threads.push(scope.spawn(run));
                 }
                 if site.now() > next_round {
                     load.next_round();
@@ -189,6 +184,28 @@ impl Window {
         })?;
         note_keys(site, progress)?;
         compact(site, &self.history, progress.revision)
+    }
+}
+
+/// Repeats a required step until the journal shows its kind, because a step does nothing if it finds no target.
+fn run_step(site: &Site, history: &History, mut step: Step, window: Range<Time>) -> anyhow::Result<()> {
+    loop {
+        if step.kind.is_fault() {
+            Injection::aim(site, step, window.end).run()?;
+        } else {
+            procedures::run(site, history, step, window.end)?;
+        }
+        let has_run = site
+            .journal()
+            .spans
+            .iter()
+            .any(|span| span.kind == Some(step.kind) && span.from >= window.start);
+        if has_run || !step.is_required {
+            return Ok(());
+        }
+        site.check_deadline("a target for this required step")?;
+        site.sleep(Duration::from_millis(300));
+        step.seed = step.seed.wrapping_add(1);
     }
 }
 
