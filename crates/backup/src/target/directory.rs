@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use url::Url;
+use world::Disk as _;
+use world::os::OsDisk;
 
 use super::{Item, Store, Upload};
 
@@ -55,9 +57,13 @@ impl Store for DirectoryStore {
         if dir.exists() {
             return Ok(());
         }
+        let new_parents: Vec<&Path> = self.root.ancestors().take_while(|path| !path.exists()).collect();
         let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir);
         created.map_err(|error| with_path(&dir, &error))?;
-        // The new directory's entry must also survive a power failure.
+        // The entries of the new directories must also survive a power failure.
+        for path in new_parents {
+            OsDisk::default().sync_name(path).map_err(|error| with_path(path, &error))?;
+        }
         sync(&self.root)
     }
 
