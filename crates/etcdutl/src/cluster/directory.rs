@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use compat::errno;
 use rcgen::KeyPair;
+use world::Disk as _;
+use world::os::OsDisk;
 
 use super::authority::{self, Authority, ExistingCa, Role, Subject};
 use super::description::{Client, Description, FORMAT, Generations, Host};
@@ -403,8 +405,13 @@ impl Directory {
 }
 
 fn create_directory(path: &Path) -> Result<(), Failure> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    created.map_err(|error| failed("mkdir", path, &error))
+    created.map_err(|error| failed("mkdir", path, &error))?;
+    for dir in missing {
+        OsDisk::default().sync_name(dir).map_err(|error| failed("sync", dir, &error))?;
+    }
+    Ok(())
 }
 
 impl Pending {
