@@ -9,6 +9,7 @@ mod disaster_recovery;
 mod discovery;
 mod disk;
 mod distributed_tracing;
+mod durability;
 mod failover;
 mod first_start;
 mod fitness;

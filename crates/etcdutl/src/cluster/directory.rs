@@ -442,3 +442,15 @@ impl Pending {
         write().map_err(|error| failed("write", &self.path, &error))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_command_finds_the_directory_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = lock(dir.path()).unwrap();
+        assert!(lock(dir.path()).unwrap_err().text.contains("another etcdutl"));
+    }
+}

@@ -115,3 +115,22 @@ impl FirstContact {
         self.confirmed.len() >= self.needed
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn the_marker_and_the_discarding_of_data_are_durable() {
+        let (disk, config) = (SimDisk::new(), Config::single("m0", "/data".into(), "", ""));
+        disk.install_file(&config.db_path(), b"data").unwrap();
+        wal::Wal::create(&disk.dyn_disk(), &config.wal_dir(), b"metadata").unwrap();
+        let marker = Unconfirmed::new(&disk.dyn_disk(), &config);
+        marker.create().unwrap();
+        assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());
+        marker.discard_data().unwrap();
+        assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());
+    }
+}

@@ -365,4 +365,20 @@ mod tests {
         disk.remove_dir_all(&files.aside_dir()).unwrap();
         assert_eq!(files.since_last_repair(5 * REPEAT_WINDOW), None);
     }
+
+    #[test]
+    fn each_step_of_a_repair_is_durable_when_it_returns() {
+        let disk = SimDisk::new();
+        let files = Files::new(&disk.dyn_disk(), Path::new("/member"), Path::new("/member/wal"));
+        let found = Quarantine::new(Evidence::Database, "");
+        let assert_durable = |step: &str, result: io::Result<()>| {
+            result.unwrap();
+            assert!(disk.unsynced().is_empty(), "{step}: {:?}", disk.unsynced());
+        };
+        assert_durable("mark", files.mark_replacing());
+        assert_durable("unmark", files.unmark_replacing());
+        assert_durable("record", files.record(&found, Duration::ZERO));
+        assert_durable("release", files.release());
+        assert_durable("set aside", files.set_everything_aside(&found, Duration::ZERO));
+    }
 }

@@ -210,4 +210,16 @@ mod tests {
         assert_eq!(log.flush_hard_state(), None, "told");
         assert_eq!(log.synced(batch.ack).responses, [stable]);
     }
+
+    #[test]
+    fn a_sync_releases_no_response_of_a_later_batch() {
+        let mut log = WalWrites::new(raftpb::HardState::default(), 0);
+        let write = Message {
+            entries: vec![raftpb::Entry::default()],
+            responses: vec![Message::default()],
+            ..Message::default()
+        };
+        let batches = [write.clone(), write].map(|write| log.prepare_batch(write).expect("something to write"));
+        assert_eq!(batches.map(|batch| log.synced(batch.ack).responses.len()), [1, 1]);
+    }
 }
