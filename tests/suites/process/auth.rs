@@ -41,7 +41,7 @@ pub async fn call_json(client: &Client, method: &str, request: &Value, token: Op
     }
 }
 
-fn json_to_protobuf(kind: protojson::MessageType, json: &Value) -> Vec<u8> {
+pub fn json_to_protobuf(kind: protojson::MessageType, json: &Value) -> Vec<u8> {
     let mut values = protojson::Values::new(1 << 20);
     values.push(json.to_string().as_bytes());
     values.end();

@@ -1,5 +1,6 @@
 //! Black-box tests that run the `etcd` binary as a child process.
 
+mod access;
 mod audit;
 mod auth;
 mod auto_join;

@@ -275,3 +275,37 @@ fn key_pairs_that_go_accepts_complete_a_handshake() {
         }
     }
 }
+
+#[test]
+fn a_version_below_the_minimum_is_rejected() {
+    let authority = authority();
+    let server = ServerTls::for_peers(TlsSettings {
+        min_version: "TLS1.3".to_owned(),
+        ..settings(&authority)
+    })
+    .unwrap();
+    for (version, is_accepted) in [("TLS1.3", true), ("TLS1.2", false)] {
+        let settings = TlsSettings {
+            max_version: version.to_owned(),
+            ..settings(&authority)
+        };
+        let client = ClientTls::new(settings, Trust::Authorities).unwrap();
+        assert_eq!(handshake(&server, &client, "localhost").0.is_ok(), is_accepted, "{version}");
+    }
+}
+
+#[test]
+fn each_outgoing_connection_verifies_the_server_again() {
+    let authority = authority();
+    // Without mTLS, the server offers to resume sessions.
+    let server = ServerTls::for_peers(TlsSettings {
+        trusted_ca_file: String::new(),
+        ..settings(&authority)
+    })
+    .unwrap();
+    let client = ClientTls::new(settings(&authority), Trust::Authorities).unwrap();
+    for _ in 0..2 {
+        let (_, dialled) = handshake(&server, &client, "localhost");
+        assert_eq!(dialled.unwrap().handshake_kind(), Some(rustls::HandshakeKind::Full));
+    }
+}

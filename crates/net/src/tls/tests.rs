@@ -26,7 +26,14 @@ fn authority() -> TestCa {
 
 /// Runs a handshake to completion.
 fn handshake(server: &ServerTls, client: ClientConfig) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
-    let mut server = ServerConnection::new(server.config())?;
+    handshake_with(server.config(), client)
+}
+
+fn handshake_with(
+    server: Arc<ServerConfig>,
+    client: ClientConfig,
+) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
+    let mut server = ServerConnection::new(server)?;
     let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from("localhost").unwrap())?;
     for _ in 0..10 {
         let mut wire = Vec::new();
@@ -246,4 +253,33 @@ fn auto_tls_certificate_is_reused() {
         auto::certificate(&path, &hosts, 0).unwrap_err().to_string(),
         "selfSignedCertValidity is invalid,it should be greater than 0"
     );
+}
+
+/// A certificate is public, so only the handshake signature shows that the client owns it.
+#[test]
+fn a_client_needs_a_trusted_certificate_and_its_key() {
+    let (ca, other) = (authority(), authority());
+    let client = |certificate: &TestCa, key: &TestCa| {
+        let chain = vec![CertificateDer::from_pem_file(certificate.path("alice.pem")).unwrap()];
+        let key = rustls::pki_types::PrivateKeyDer::from_pem_file(key.path("alice.key")).unwrap();
+        let pair = rustls::sign::CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key).unwrap());
+        let mut config = ca.client(None);
+        config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(pair));
+        // Without a server name, the configuration for a hidden name needs no `HelloFilter`.
+        config.enable_sni = false;
+        config
+    };
+    for version in ["TLS1.2", "TLS1.3"] {
+        let settings = TlsSettings {
+            trusted_ca_file: ca.path("ca.pem"),
+            max_version: version.to_owned(),
+            ..settings(&ca)
+        };
+        let tls = ServerTls::new(settings).unwrap();
+        for server in [tls.config(), tls.config_for_hidden_name()] {
+            let clients = [client(&ca, &ca), client(&ca, &other), client(&other, &other)];
+            let accepted = clients.map(|client| handshake_with(server.clone(), client).is_ok());
+            assert_eq!(accepted, [true, false, false], "{version}");
+        }
+    }
 }
