@@ -62,8 +62,8 @@ const ENDPOINTS: &[(&str, &[Port])] = &[
     ("/raft/parts/progress", &[Peer]),
     ("/raft/probing", &[Peer]),
     ("/raft/snapshot", &[Peer]),
+    ("/raft/stream/", &[Peer]),
     // Only longer paths exist under these.
-    ("/raft/stream/", &[]),
     ("/v3/", &[]),
     ("/v3beta/", &[]),
 ];
