@@ -207,6 +207,7 @@ async fn a_waiting_member_asks_systemd_for_more_time() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn no_empty_cluster_forms_beside_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup");
@@ -219,7 +220,18 @@ async fn no_empty_cluster_forms_beside_a_backup() {
     cluster.members[0].take().unwrap().terminate();
     fs::remove_dir_all(&cluster.specs[0].data).unwrap();
     cluster.restart(0);
-    wait_for_line(&cluster, 0, "etcdutl snapshot restore file://").await;
+    let member_dir = cluster.specs[0].data.join("member");
+    let address = format!("127.0.0.1:{}", cluster.specs[0].client_port);
+    let waits_because = async |reason: &str| {
+        let diagnostics = http(&address, "GET /diagnostics?starting=true HTTP/1.1").unwrap_or_default();
+        assert!(!member_dir.exists(), "a cluster has formed:\n{}", cluster.log(0));
+        if diagnostics.contains(reason) { Ok(()) } else { Err(diagnostics) }
+    };
+    until(async || waits_because("etcdutl snapshot restore file://").await, || cluster.log(0)).await;
+
+    // A second reason shows that the member has checked again, instead of forming a cluster after its warning.
+    fs::rename(&backup, dir.path().join("unmounted")).unwrap();
+    until(async || waits_because("cannot be listed").await, || cluster.log(0)).await;
 }
 
 #[test]

@@ -223,7 +223,7 @@ async fn an_overloaded_member_accepts_lease_revocations() {
     call::<pb::LeaseGrantResponse>(&client, "/etcdserverpb.Lease/LeaseGrant", &grant)
         .await
         .expect("a lease");
-    loop {
+    for _ in 0..10 {
         gofail(&failpoints, "PUT", "/beforeWritebackBuf", "1*sleep(2000)");
         let mut puts = tokio::task::JoinSet::new();
         for n in 0..6000 {
@@ -248,4 +248,5 @@ async fn an_overloaded_member_accepts_lease_revocations() {
             return;
         }
     }
+    panic!("the overloaded member rejected no put");
 }
