@@ -210,3 +210,22 @@ pub fn renew_in_batch(member: &Handles, id: LeaseId, now: Duration) -> Option<Ou
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bootstrap::{self, Config};
+
+    #[test]
+    fn a_follower_discards_a_renewal_after_it_has_left_the_term() {
+        let config = Config::single("a", "/data".into(), "http://a:2380", "http://a:2379");
+        let opened = bootstrap::open(&world::sim::SimDisk::new().dyn_disk(), &config, Duration::ZERO, 1).unwrap();
+        let member = Handles::of(&opened);
+        for (term, expected) in [(2, Step::Done(Ok(Outcome::Renewed(5)))), (3, Step::Sleep(RETRY_INTERVAL))] {
+            let mut call = LeaseCall::new(LeaseId(1), Query::Renew, Duration::MAX);
+            call.term = Term(2);
+            member.progress.set_term(Term(term));
+            assert_eq!(call.step(Duration::ZERO, &member, Event::Answered(Outcome::Renewed(5))), expected);
+        }
+    }
+}

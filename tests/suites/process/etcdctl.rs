@@ -6,6 +6,8 @@
 
 #[path = "etcdctl_diagnose.rs"]
 mod diagnose;
+#[path = "etcdctl_members.rs"]
+mod members;
 #[path = "etcdctl_quota.rs"]
 mod quota;
 
@@ -66,6 +68,7 @@ fn main() {
     keys_only_ranges_include_the_lease(member);
     imports_missing_keys_and_overwrites_only_when_asked();
     replaces_a_member();
+    members::check();
     a_promotion_with_only_a_certificate_finds_the_leader();
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits();
     an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member);

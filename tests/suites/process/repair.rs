@@ -17,14 +17,14 @@ use testkit::requests::{http, http_post};
 use testkit::wait::{ensure, until, wait_for_log};
 
 const DATA_LOSS: &str = "Code(15)";
-const REPAIRED: &str = "repaired this member's database";
+pub const REPAIRED: &str = "repaired this member's database";
 
 fn database(spec: &MemberSpec) -> PathBuf {
     spec.data.join("member/snap/db")
 }
 
 /// Changes `replicas=3` to `replicas=7` in the database file, once it is there.
-async fn damage(spec: &MemberSpec) {
+pub async fn damage(spec: &MemberSpec) {
     let find = async || {
         let bytes = fs::read(database(spec)).unwrap_or_default();
         let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"replicas=3")).collect();
@@ -41,7 +41,7 @@ fn setting() -> String {
 }
 
 /// Writes the setting, and waits until every member reads it from its file.
-async fn write_setting(cluster: &Cluster) {
+pub async fn write_setting(cluster: &Cluster) {
     cluster.put(cluster.running()[0], "setting", &setting()).await;
     for index in cluster.running() {
         cluster.put(index, "other", "intact").await;
@@ -50,11 +50,11 @@ async fn write_setting(cluster: &Cluster) {
     }
 }
 
-fn stop(cluster: &mut Cluster, index: usize) {
+pub fn stop(cluster: &mut Cluster, index: usize) {
     cluster.members[index].take().unwrap().terminate();
 }
 
-async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, String> {
+pub async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, String> {
     let request = pb::RangeRequest {
         key: "setting".into(),
         serializable: true,
@@ -311,7 +311,7 @@ async fn a_caller_that_only_names_a_member_gets_no_copy_and_promotes_no_learner(
     }
 }
 
-fn lone_member(dir: &Path) -> Cluster {
+pub fn lone_member(dir: &Path) -> Cluster {
     let spec = MemberSpec::new(dir);
     Cluster {
         members: vec![Some(spec.start())],

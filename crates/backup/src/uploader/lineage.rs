@@ -415,4 +415,16 @@ mod tests {
         (0..5).for_each(|_| member.step());
         assert_eq!(member.uploader.current, Some(first));
     }
+
+    #[test]
+    fn a_history_of_another_cluster_is_not_continued_even_if_the_entries_match() {
+        for (cluster, is_continued) in [(1, true), (2, false)] {
+            let mut member = Member::new();
+            let first = member.uploader.current;
+            member.uploader.settings.meta.cluster = cluster;
+            member.restart(Duration::ZERO);
+            (0..10).for_each(|_| member.step());
+            assert_eq!(member.uploader.current == first, is_continued);
+        }
+    }
 }

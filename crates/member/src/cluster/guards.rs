@@ -227,4 +227,15 @@ mod tests {
             assert_eq!(allowed, remove, "remove {id} of {text}");
         }
     }
+
+    #[test]
+    fn a_learner_needs_most_of_the_raft_log_for_its_promotion() {
+        for (matched, expected) in [(89, Err(Rejection::LearnerNotReady)), (90, Ok(()))] {
+            with("vvvl", |guards, status| {
+                let mut status = status.clone();
+                status.peers[3].matched = matched;
+                assert_eq!(guards.check_promote(MemberId(4), &status), expected);
+            });
+        }
+    }
 }

@@ -13,6 +13,8 @@ use crate::bootstrap::{Config, ExistingCluster, FirstContact, derive_ids, format
 use crate::cluster::Member;
 use crate::repair::{Evidence, Quarantine};
 
+mod peers;
+
 const LATER: Duration = Duration::from_secs(10);
 
 fn url(name: &str) -> String {

@@ -302,3 +302,19 @@ fn a_hard_state_beyond_the_log_is_refused() {
     let error = Replicator::new(start(vec![entry(1, 1)], 1, 4), Arc::default()).err();
     assert_eq!(error, Some(StartError::CommitBeyondLog { commit: 4, last: 1 }));
 }
+
+#[test]
+fn a_message_from_a_copy_of_this_member_is_rejected() {
+    let mut replicator = Replicator::new(start(vec![entry(1, 1)], 1, 1), Arc::default()).unwrap();
+    lead(&mut replicator);
+    let heartbeat = Message {
+        r#type: Some(MessageType::MsgHeartbeat as i32),
+        from: Some(SELF),
+        to: Some(SELF),
+        term: Some(9),
+        ..Message::default()
+    };
+    let effects = step(&mut replicator, Input::FromPeer(Box::new(heartbeat)));
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::BadMessage(..))), "{effects:?}");
+    assert_eq!(replicator.term(), 2);
+}

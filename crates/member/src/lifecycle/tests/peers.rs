@@ -1,0 +1,123 @@
+//! Which responses of its peers a repair, a formation and a first contact rely on.
+
+use super::*;
+
+fn corrupt_page() -> Quarantine {
+    Quarantine::new(Evidence::Database, "a page is corrupt")
+}
+
+/// Whether the process "a", which has the WAL of `member` and cannot open its database, chooses a donor.
+fn chooses_a_donor(member: u64, responses: &[(&str, Status)]) -> bool {
+    let damage = Damage {
+        found: corrupt_page(),
+        is_read_error: false,
+        identity: Some(Identity {
+            member: MemberId(member),
+            cluster: ClusterId(9),
+            peer_urls: Vec::new(),
+        }),
+    };
+    let mut lifecycle = starting();
+    lifecycle.step(Duration::ZERO, Event::StartFailed(Some(damage)));
+    let action = decide(&mut lifecycle, responses, ROOMY);
+    matches!(action, Some(Action::RequestCopy { .. } | Action::CompareHashes { .. }))
+}
+
+#[test]
+fn a_repair_counts_only_working_voters_of_its_cluster_at_their_own_urls() {
+    assert!(chooses_a_donor(1, &[("b", donor(2)), ("c", donor(3))]));
+    let mut foreign = donor(3);
+    foreign.cluster.as_mut().unwrap().cluster_id = ClusterId(10);
+    let stale = Status {
+        is_current: false,
+        ..donor(3)
+    };
+    let quarantined = Status {
+        is_quarantined: true,
+        ..donor(3)
+    };
+    for third in [("c", foreign), ("c", stale), ("c", quarantined), ("elsewhere", donor(3))] {
+        assert!(!chooses_a_donor(1, &[("b", donor(2)), third.clone()]), "{third:?}");
+    }
+    assert!(!chooses_a_donor(1, &[("b", donor(3)), ("c", donor(2))]), "swapped");
+}
+
+#[test]
+fn a_repair_takes_no_membership_from_another_cluster() {
+    let mut foreign = running(&["v", "w", "x", "y", "z"], None);
+    foreign.cluster.as_mut().unwrap().cluster_id = ClusterId(10);
+    assert!(chooses_a_donor(1, &[("b", donor(2)), ("c", donor(3)), ("x", foreign)]));
+}
+
+#[test]
+fn a_process_with_the_wal_of_another_member_is_not_repaired() {
+    let cluster = running(&["a", "b", "c", "d", "e"], None).cluster;
+    let status = |id| Status {
+        cluster: cluster.clone(),
+        ..donor(id)
+    };
+    let responses = [("b", status(2)), ("c", status(3)), ("d", status(4))];
+    assert!(chooses_a_donor(1, &responses));
+    assert!(!chooses_a_donor(5, &responses));
+}
+
+#[test]
+fn a_voter_keeps_running_if_another_fails_during_its_download() {
+    let seen = Observation {
+        cluster: ClusterId(9),
+        member: MemberId(1),
+        members: donor(2).cluster.unwrap().members,
+        leader: MemberId(2),
+        is_current: true,
+        is_fit: false,
+        snapshot_index: 0,
+        quarantine: Some((corrupt_page(), ROOMY)),
+    };
+    let mut lifecycle = starting();
+    lifecycle.step(LATER, Event::Started(None));
+    if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, Event::Observed(seen)) {
+        lifecycle.step(LATER, Event::Done(Ok(())));
+    }
+    let donors = [("b", donor(2)), ("c", donor(3))];
+    decide(&mut lifecycle, &donors, ROOMY);
+    let offer = Offer {
+        token: 1,
+        size: 0,
+        message: raftpb::Message::default(),
+    };
+    lifecycle.step(LATER, Event::Offered(Ok(Box::new(offer))));
+    lifecycle.step(LATER, Event::Room(Ok(1)));
+    lifecycle.step(LATER, Event::Fetched(Ok(bytes::Bytes::new())));
+    lifecycle.step(LATER, Event::Done(Ok(())));
+    assert_eq!(decide(&mut lifecycle, &donors[..1], ROOMY), None);
+    assert_eq!(decide(&mut lifecycle, &donors, ROOMY), Some(Action::Observe(Duration::ZERO)));
+}
+
+#[test]
+fn only_a_peer_of_the_same_cluster_that_lists_a_new_member_confirms_it() {
+    let hear = |change: fn(&mut ExistingCluster)| {
+        let mut reported = running(&["a", "b", "c"], None).cluster.unwrap();
+        reported.members[0].client_urls.clear();
+        change(&mut reported);
+        let mut contact = FirstContact::new(MemberId(1), ClusterId(9), 3);
+        contact.hear(MemberId(2), &reported).ok().map(|()| contact.is_confirmed())
+    };
+    assert_eq!(hear(|_| {}), Some(true));
+    assert_eq!(hear(|cluster| cluster.cluster_id = ClusterId(10)), Some(false));
+    assert_eq!(hear(|cluster| cluster.members.clear()), Some(false));
+    assert_eq!(hear(|cluster| drop(cluster.members.remove(0))), None, "removed");
+    assert_eq!(hear(|cluster| cluster.is_restored = true), None, "restored");
+}
+
+#[test]
+fn the_founder_waits_for_unlisted_members_to_connect() {
+    let mut lifecycle = joining(&config("a", &["a"]), Event::Empty);
+    let silence = Survey {
+        responses: Vec::new(),
+        callers: Vec::new(),
+        local: ROOMY,
+    };
+    let action = lifecycle.step(Duration::ZERO, Event::Surveyed(silence));
+    assert!(matches!(action, Action::Survey { .. }), "{action:?}");
+    assert_eq!(decide(&mut lifecycle, &[], ROOMY), Some(Action::CheckBackup));
+}

@@ -1,0 +1,73 @@
+//! The changes that `etcdctl member prune` and `member replace` refuse, although the cluster would accept them.
+
+use super::diagnose::run;
+use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
+use testkit::member::{Member, MemberSpec};
+use testkit::requests::http;
+use testkit::wait::{ensure, until, wait_for_log};
+
+pub fn check() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(prune_and_replace_rely_on_no_voter_that_is_down());
+    runtime.block_on(replace_promotes_no_learner_that_is_down());
+}
+
+fn peer_url(spec: &MemberSpec) -> String {
+    format!("http://127.0.0.1:{}", spec.peer_port)
+}
+
+fn assert_refused(member: &Member, command: &str, reason: &str) {
+    let (status, text) = run(member, &command.split(' ').collect::<Vec<_>>());
+    assert!(status == Some(1) && text.contains(reason), "{command}: {text}");
+}
+
+async fn wait_for_active_peers(member: &Member, count: usize) {
+    let has_noticed = async || {
+        let metrics = http(&member.endpoint, "GET /metrics HTTP/1.0").unwrap();
+        let is_active = |line: &&str| line.starts_with("etcd_network_active_peers{") && !line.ends_with(" 0");
+        ensure(metrics.lines().filter(is_active).count() == count, "the number of peers differs")
+    };
+    until(has_noticed, || member.log_text()).await;
+}
+
+async fn prune_and_replace_rely_on_no_voter_that_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    [2, 0].into_iter().for_each(|index| cluster.kill(index));
+    cluster.specs[0]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push("--strict-reconfig-check=false".to_owned());
+    cluster.restart(0);
+    cluster.leader().await;
+    let member = cluster.members[0].as_ref().unwrap();
+    wait_for_active_peers(member, 1).await;
+    let [up, down] = [1, 2].map(|index| peer_url(&cluster.specs[index]));
+    assert_refused(member, &format!("member prune {down} --min-voters=3"), "only 2 would remain");
+    assert_refused(
+        member,
+        &format!("member prune {up}"),
+        "of the 2 voters that would remain are healthy",
+    );
+    assert_refused(
+        member,
+        &format!("member replace m1 --name=m2 --peer-urls={down} --dry-run"),
+        "is down",
+    );
+}
+
+async fn replace_promotes_no_learner_that_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let (voter, mut learner) = (MemberSpec::new(dir.path()), named_spec(dir.path(), 1));
+    let (member, url) = (voter.start(), peer_url(&learner));
+    assert_eq!(run(&member, &["member", "add", "m1", "--learner", "--peer-urls", &url]).0, Some(0));
+    let flags = flags(1, &learner, "http", &format!("default={},m1={url}", peer_url(&voter)), "existing");
+    configure(&mut learner, dir.path(), 1, &flags, ConfigStyle::Equals);
+    let started = learner.spawn();
+    wait_for_log(&started, "ready to serve client requests", 1).await;
+    started.kill();
+    wait_for_active_peers(&member, 0).await;
+    let command = format!("member replace default --peer-urls={url} --dry-run --command-timeout=2s");
+    assert_refused(&member, &command, "is down");
+}
