@@ -405,7 +405,9 @@ impl Directory {
 }
 
 fn create_directory(path: &Path) -> Result<(), Failure> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
+    // The last ancestor of a relative path is empty, and stands for the working directory.
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
     created.map_err(|error| failed("mkdir", path, &error))?;
     for dir in missing {
