@@ -1,9 +1,11 @@
-//! Checks of the repository itself: crate boundaries, documentation and the wire contract.
+//! Checks of the repository itself: crate boundaries, builds, documentation, mutants and the wire contract.
 
 mod boundaries;
 mod contract;
 mod doc_accuracy;
 mod doc_links;
+mod features;
+mod mutants;
 
 use std::path::{Path, PathBuf};
 
@@ -19,6 +21,20 @@ fn root() -> PathBuf {
 fn read(path: impl AsRef<Path>) -> String {
     let path = root().join(path);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The text of all Rust files below a directory.
+fn rust_source(dir: impl AsRef<Path>) -> String {
+    let mut source = String::new();
+    for entry in std::fs::read_dir(root().join(dir)).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() && !path.ends_with("node_modules") {
+            source += &rust_source(&path);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            source += &read(&path);
+        }
+    }
+    source
 }
 
 /// The rows of a contract table, each as the values of the named columns.

@@ -27,16 +27,45 @@ const AS_ETCDCTL: &str = "QUORATE_TEST_AS_ETCDCTL";
 /// Steps with a truncated transaction. etcd reports only "EOF"; Quorate also says which line is missing.
 const TRUNCATED_TXN_STEPS: &[&str] = &["basic.13", "basic.14", "basic.15", "basic.16", "interactive.11"];
 
+macro_rules! named {
+    ($($test:path),* $(,)?) => { &[$((stringify!($test), $test)),*] };
+}
+
+const TESTS: &[(&str, fn())] = named![
+    matches_the_golden_file,
+    imports_missing_keys_and_overwrites_only_when_asked,
+    replaces_a_member,
+    members::check,
+    a_promotion_with_only_a_certificate_finds_the_leader,
+    warns_of_a_snapshot_without_a_quorum_only_with_early_commits,
+    diagnose::check,
+    quota::check,
+    renews_at_the_next_endpoint_when_a_member_is_paused
+];
+
 fn main() {
     if std::env::var_os(AS_ETCDCTL).is_some() {
         etcdctl::main();
     }
     // Without a harness, this has to respect the test filter itself.
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let is_filtered_out = |word: &String| word == "--ignored" || !word.starts_with('-') && !"tools".contains(&**word);
-    if arguments.first().is_some_and(is_filtered_out) {
-        return println!("tools: filtered out");
+    let filter = std::env::args().nth(1).unwrap_or_default();
+    match filter.as_str() {
+        "--list" => return TESTS.iter().for_each(|(name, _)| println!("tools::{name}: test")),
+        "--ignored" => return println!("tools: filtered out"),
+        _ => {}
     }
+    let mut passed = 0;
+    for (name, test) in TESTS {
+        if filter.starts_with('-') || format!("tools::{name}").contains(&filter) {
+            test();
+            println!("test tools::{name} ... ok");
+            passed += 1;
+        }
+    }
+    println!("test result: ok. {passed} passed; 0 failed");
+}
+
+fn matches_the_golden_file() {
     let compressed = include_bytes!("../../data/golden/etcdctl.jsonl.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
@@ -66,15 +95,7 @@ fn main() {
     explains_a_mistyped_operator(member);
     prints_a_permission_range_as_typed(member);
     keys_only_ranges_include_the_lease(member);
-    imports_missing_keys_and_overwrites_only_when_asked();
-    replaces_a_member();
-    members::check();
-    a_promotion_with_only_a_certificate_finds_the_leader();
-    warns_of_a_snapshot_without_a_quorum_only_with_early_commits();
     an_unfinished_snapshot_leaves_the_earlier_file_and_no_other(member);
-    diagnose::check();
-    quota::check();
-    renews_at_the_next_endpoint_when_a_member_is_paused();
     println!("{replayed} steps played, {} differences", mismatches.len());
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
