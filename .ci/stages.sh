@@ -102,25 +102,34 @@ stage_binaries() {
 stage etcd37 default build "etcd 3.7" "" "" "go"
 stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
-stage test-build quick build "the build of cargo test" "" "" "$rust"
-stage_test_build() { cargo test --locked --no-run "${test_targets[@]}"; }
-
-# Selecting a test gives these builds the features of the test build, so that they reuse its crates.
-stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "test-build" "" "$rust protoc"
+# With --workspace, these reuse the crates of `cargo run`. With --package, they would select other features.
+stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "" "" "$rust protoc"
 stage_tools() {
   mkdir -p "$tool"
-  cargo build --locked --workspace --exclude={xtask,embedded,interop} --test=house --bin={etcd,sim,fuzz,faults,production}
-  cp target/debug/{sim,fuzz,faults,production} "$tool/"
+  cargo build --locked --bin=etcd
+  cp target/debug/etcd "$tool/etcd-development"
+  cargo build --locked --workspace --exclude=xtask --bins --features=etcd/gofail
+  cp target/debug/{sim,fuzz,faults,production,embedded} "$tool/"
   cp target/debug/etcd "$tool/etcd-failpoints"
-  cargo build --locked --workspace --exclude=xtask --test=house --bin={embedded,interop}
-  cp target/debug/embedded "$tool/"
   cp target/debug/interop "$tool/rust-client"
-  # A stage in the lane `spare` must not run Cargo here: it would hold this build's lock while it waits for the CPU.
-  cp "$(cargo test --locked --no-run --test cluster 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$/\1/p')" "$tool/sim-tests"
 }
 
 stage etcd36 default idle "etcd 3.6" "" "" "go"
 stage_etcd36() { tests/harness/reference/build "$cache/etcd-3.6" 3.6; }
+
+stage test-build quick build "the build of cargo test" "" "" "$rust"
+stage_test_build() {
+  local executable
+  cargo test --locked --no-run "${test_targets[@]}" 2>&1 | tee "$work/test-build"
+  [[ $tier != quick ]] || return 0
+  # A stage in the lane `spare` must not run Cargo: it would hold this build's lock while it waits for the CPU.
+  executable=$(grep -o 'target/debug/deps/integration-[0-9a-f]*' "$work/test-build")
+  install -D "$executable" "$tool/integration"
+}
+
+stage client-libraries default idle "the differential test, and its clients in Java, Python and Node" "go-tools" "root mount netns tun" \
+  "go python3 node npm javac mvn"
+stage_client_libraries() { tests/suites/differential/run "$cache/differential" --install; }
 
 # Rust tests
 
@@ -128,18 +137,14 @@ stage_etcd36() { tests/harness/reference/build "$cache/etcd-3.6" 3.6; }
 stage test quick alone "cargo test, as in the README; in the quick tier, only the unit tests" "test-build" "" "$rust openssl"
 stage_test() { cargo test --locked --no-fail-fast "${test_targets[@]}"; }
 
-stage long-tests default alone "Rust tests that are marked as long" "tools" "offline" "$rust openssl"
-stage_long_tests() {
-  local in_sim_tests
-  mapfile -t in_sim_tests < <("$tool/sim-tests" --ignored --list | sed -n 's/\(.*\): test$/--skip=\1/p')
-  filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ "${in_sim_tests[@]}"
-}
+stage long-tests default alone "Rust tests that are marked as long" "test-build" "offline" "$rust openssl"
+stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ --skip sim::; }
 
-stage sim-tests default spare "the simulator's tests that are marked as long" "tools" "" ""
-stage_sim_tests() { "$tool/sim-tests" --ignored | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
+stage sim-tests default spare "the simulator's tests that are marked as long" "test-build" "" ""
+stage_sim_tests() { "$tool/integration" --ignored sim:: | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
 
-stage faults-tests default idle "the fault injector's own tests" "tools" "" "$rust"
-stage_faults_tests() { filtered_tests --workspace --exclude={xtask,embedded,interop} --test=house --bin=faults; }
+stage faults-tests default build "the fault injector's own tests" "tools" "" "$rust"
+stage_faults_tests() { filtered_tests --workspace --exclude=xtask --bin=faults; }
 
 # Early in its lane, because it is one of the longest.
 stage bench default test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
@@ -164,25 +169,28 @@ stage_faults() {
 stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
 stage_monitoring() { tests/suites/monitoring/run "$tool/etcd-failpoints"; }
 
-stage raft-scripts default idle "Go raft's test scripts, from its module" "tools" "" "$rust go"
-stage_raft_scripts() { filtered_tests --test scripts -- --ignored needs_go_; }
+stage raft-scripts default idle "Go raft's test scripts, from its module" "test-build" "" "$rust go"
+stage_raft_scripts() { filtered_tests --test integration -- --ignored needs_go_; }
 
-stage shared-tests default idle "Rust tests that read the shared directory" "tools" "shared" "$rust"
+stage shared-tests default idle "Rust tests that read the shared directory" "test-build" "shared" "$rust"
 stage_shared_tests() {
   # With the variable set, these open every recorded data directory, not only the selection in tests/data.
-  QUORATE_SHARED=$shared filtered_tests --test it -- data_dirs:: sets::
+  QUORATE_SHARED=$shared filtered_tests --test integration -- data_dirs:: sets::
 }
 
-stage mount-tests default test "Rust tests that mount file systems" "tools" "root mount netns offline" "$rust ip"
+stage mount-tests default test "Rust tests that mount file systems" "test-build" "root mount netns offline" "$rust ip"
 stage_mount_tests() { filtered_tests --test process -- --ignored needs_mount_; }
 
-stage loop-tests default test "Rust tests on a disk image that fails syncs" "tools" "root mount loop offline" "$rust mkfs.ext4"
+stage loop-tests default test "Rust tests on a disk image that fails syncs" "test-build" "root mount loop offline" "$rust mkfs.ext4"
 stage_loop_tests() { filtered_tests --test process -- --ignored needs_loop_; }
 
-stage ipv6-tests default test "Rust tests that need IPv6" "tools" "ipv6" "$rust"
+stage strace-tests default test "Rust tests of the real binaries' syncs, by their system calls" "tools test-build" "ptrace offline" "$rust strace"
+stage_strace_tests() { filtered_tests --test process -- --ignored needs_strace_; }
+
+stage ipv6-tests default test "Rust tests that need IPv6" "test-build" "ipv6" "$rust"
 stage_ipv6_tests() { filtered_tests --lib -- --ignored needs_ipv6_; }
 
-stage kills default test "200 kills of a member" "tools" "offline" "$rust"
+stage kills default test "200 kills of a member" "test-build" "offline" "$rust"
 stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
 
 stage embed default test "the embedding example" "tools" "offline" ""
@@ -258,6 +266,12 @@ stage_packages() {
   fi
 }
 
+stage failpoints default test "cargo run and the packages ignore GOFAIL_*" "packages tools go-tools" "offline" "python3"
+stage_failpoints() {
+  dpkg-deb --extract "$artifacts"/etcd-server_*.deb "$work/deb"
+  tests/suites/packaging/failpoints "$tool/etcd-failpoints" "$tool/etcd-development" "$bin/etcd" "$work/deb/usr/bin/etcd"
+}
+
 stage deb-install default test "install the package over Debian's etcd" "packages" "root mount netns" "groff ip curl systemd-analyze"
 stage_deb_install() { tests/suites/packaging/run "$artifacts"/etcd-server_*.deb; }
 
@@ -282,19 +296,19 @@ stage_encodings() {
   done
 }
 
-stage manual default test "the commands of the README and the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
+stage manual default test "the commands of the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_manual() {
   tests/suites/handbook/samples coverage
-  timeout 120 tests/suites/handbook/readme "$bin"
   timeout 300 tests/suites/handbook/operate "$artifacts"
   timeout 300 tests/suites/packaging/kubernetes "$bin"
 }
 
 # The samples show the doctor without findings, and it would report the load of other stages.
-stage guides default alone "the other guides, and their sample output" "packages etcd36" "root mount netns ptrace" \
+stage guides default alone "the README, the other guides, and their sample output" "packages etcd36" "root mount netns ptrace" \
   "python3 ip jq curl pgrep strace"
 stage_guides() {
+  timeout 120 tests/suites/handbook/readme "$bin"
   timeout 600 tests/suites/handbook/trial "$artifacts" "$go36"
   timeout 600 tests/suites/handbook/guides "$artifacts"
 }
@@ -344,8 +358,8 @@ stage_gray() {
   for pid in "${pids[@]}"; do wait "$pid"; done
 }
 
-stage differential default alone "short faults harm no client more than on etcd" "binaries tools go-tools etcd37" "root mount netns tun" \
-  "go python3 node npm javac mvn nginx haproxy ip"
+stage differential default alone "short faults harm no client more than on etcd" "binaries tools client-libraries etcd37" \
+  "root mount netns tun" "nginx haproxy ip"
 stage_differential() {
   # etcd fails nothing in these faults. In even the shortest partition, it sometimes fails a read.
   tests/suites/differential/run "$cache/differential" -faults "$tool/faults" -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 \
@@ -384,6 +398,20 @@ stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 # In a build of the workspace, other crates can enable a feature that this one forgets.
 stage library release spare "quorate builds alone" "" "" "$rust"
 stage_library() { cargo check --locked --package quorate --target-dir "$cache/library"; }
+
+stage mutants-build release build "one build with all mutants" "" "history" "$rust python3"
+stage_mutants_build() { tests/suites/mutants/run --build; }
+
+stage mutants release alone "a test fails for each guard that is removed" "mutants-build" "root mount netns loop ptrace offline" \
+  "openssl strace ip mkfs.ext4"
+stage_mutants() { tests/suites/mutants/run; }
+
+# --debug is the harder case, because that build contains the failpoints.
+stage cargo-install release build "the server from cargo install serves a put, and ignores failpoints" "tools go-tools" "" "$rust python3"
+stage_cargo_install() {
+  cargo install --locked --debug --path crates/server --root "$work/installed" --target-dir "$cache/install"
+  tests/suites/packaging/failpoints "$tool/etcd-failpoints" "$work/installed/bin/etcd"
+}
 
 stage previous release build "the previous release" "" "history" "$rust git"
 stage_previous() {
