@@ -230,7 +230,8 @@ async fn no_empty_cluster_forms_beside_a_backup() {
     until(async || waits_because("etcdutl snapshot restore file://").await, || cluster.log(0)).await;
 
     // A second reason shows that the member has checked again, instead of forming a cluster after its warning.
-    fs::rename(&backup, dir.path().join("unmounted")).unwrap();
+    fs::rename(&backup, dir.path().join("moved")).unwrap();
+    fs::write(&backup, "not a directory").unwrap();
     until(async || waits_because("cannot be listed").await, || cluster.log(0)).await;
 }
 

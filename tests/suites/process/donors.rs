@@ -109,4 +109,12 @@ async fn a_quarantined_member_is_no_donor() {
     assert_eq!(receiver.send("GET /members/repair", b"").await.status, 409);
     let request = MemberRequest { member, token: 0 }.encode_to_vec();
     receiver.assert_refused(OFFER, &request, "this member is quarantined").await;
+
+    #[derive(prost::Message)]
+    struct Status {
+        #[prost(bool, tag = "11")]
+        is_quarantined: bool,
+    }
+    let status = receiver.send("GET /members/status", b"").await;
+    assert!(Status::decode(&status.body[..]).unwrap().is_quarantined);
 }

@@ -62,6 +62,7 @@ async fn attempts(cluster: &Cluster, index: usize) -> FuturesUnordered<Attempt> 
         grpc(&client, "/etcdserverpb.Lease/LeaseTimeToLive", time_to_live),
         grpc(&client, "/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}),
         http(&gateway, "POST /v3/kv/range", br#"{"key":"a2V5"}"#),
+        http(&gateway, "POST /v3/election/leader", br#"{"name":"ZQ=="}"#),
         http(&gateway, "GET /health", b""),
         http(&peer, "POST /leases", &renew.encode_to_vec()),
         http(&peer, "POST /leases/internal", &forwarded.encode_to_vec()),
@@ -79,6 +80,7 @@ async fn a_leader_without_followers_confirms_no_read_and_no_lease() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
     let _: pb::LeaseGrantResponse = cluster.call(0, GRANT, &pb::LeaseGrantRequest { id: LEASE, ttl: 600 }).await;
+    cluster.put(0, "e/1", "the leader of the election e").await;
     let all_succeed = async || {
         let leader = cluster.leader().await;
         let results: Vec<_> = attempts(&cluster, leader).await.collect().await;

@@ -383,6 +383,8 @@ fn running_member_is_refused() {
     let cluster = Cluster::new(3, "a");
     let locked = Backend::open(&disk(), &cluster.database(0), Options::default()).unwrap();
     assert_refused(cluster.recover(&[0]), &["is in use by"]);
+    // Its database must not count as damaged, so that another member's is used.
+    assert_refused(cluster.recover(&[1, 0]), &["is in use by"]);
     drop(locked);
 }
 

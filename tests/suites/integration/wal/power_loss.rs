@@ -276,3 +276,33 @@ proptest! {
         prop_assert_eq!(recovered.model.records.len(), count);
     }
 }
+
+/// A second sync would succeed, although the kernel has dropped the data.
+#[test]
+fn a_failed_sync_is_never_retried() {
+    let disk = SimDisk::new();
+    let append = Step::Append {
+        entries: 1,
+        rewind: 0,
+        size: 10,
+        zeros: false,
+        state: false,
+    };
+    let (run, _) = run_history(&disk, 1 << 20, &[append]);
+    let mut wal = run.wal.unwrap();
+    disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
+    assert!(wal.sync().is_err());
+    assert!(matches!(wal.sync(), Err(WalError::Poisoned { .. })));
+}
+
+#[test]
+fn purged_segments_stay_removed_after_power_loss() {
+    let (disk, dir) = (SimDisk::new(), Path::new(history::DIR));
+    let (run, _) = run_history(&disk, 4096, &[]);
+    let mut wal = run.wal.unwrap();
+    wal.start_segment().unwrap();
+    wal.close().unwrap();
+    let removed = wal::purge(&disk.dyn_disk(), dir, 1).unwrap();
+    assert_eq!(removed.len(), 1);
+    assert!(!disk.crash_losing_all().exists(&dir.join(&removed[0])).unwrap());
+}

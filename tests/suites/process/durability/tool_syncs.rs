@@ -52,6 +52,7 @@ fn needs_strace_a_defragmented_or_recovered_database_is_durable() {
     let defrag = run(dir.path(), "etcdutl defrag --data-dir=$DIR/data");
     // This sync makes the removal of the old checksums durable.
     assert!(defrag.expect(Kind::Sync, "member>").precedes(defrag.expect(Kind::Rename, DATABASE)));
+    std::fs::remove_dir_all(dir.path().join("data/member/wal")).unwrap();
     run(dir.path(), "etcdutl recover --data-dir=$DIR/data --output-dir=$DIR/new").expect(Kind::Rename, DATABASE);
 }
 
