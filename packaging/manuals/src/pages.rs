@@ -114,8 +114,9 @@ fn documented_flags_exist() {
     for (page, text) in pages().into_iter().filter(|(page, _)| !page.ends_with("commands.md")) {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
-            // A flag without a command may belong to any of ours. The testing pages also have the flags of test tools.
-            let is_about_tests = page.ends_with("internals/testing.md") || page.ends_with("internals/endurance.md");
+            // A flag without a command may belong to any of ours. These pages also have those of Cargo and the test tools.
+            let about_tests = ["CONTRIBUTING.md", "internals/testing.md", "internals/endurance.md"];
+            let is_about_tests = about_tests.iter().any(|name| page.ends_with(name));
             if !is_about_tests && let Some(flag) = line.strip_prefix("--") {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
                 found.extend((!everywhere.contains(flag)).then(|| format!("--{flag}")));
