@@ -96,7 +96,7 @@ impl Arguments {
 
 /// The shell command that replays `seed` with `settings`.
 pub fn replay_command(seed: u64, settings: &Settings) -> String {
-    let mut command = format!("cargo run -p sim -- --from {seed} --seeds 1");
+    let mut command = format!("cargo run --bin sim -- --from {seed} --seeds 1");
     if let Some(members) = settings.members {
         command += &format!(" --members {members}");
     }

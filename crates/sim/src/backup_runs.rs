@@ -21,7 +21,7 @@ pub fn run_seeds(arguments: &Arguments) -> ExitCode {
             }
             Err(violation) => {
                 println!("seed {seed} FAILED {violation}");
-                println!("to replay it: cargo run -p sim -- --backups --from {seed} --seeds 1 --verbose");
+                println!("to replay it: cargo run --bin sim -- --backups --from {seed} --seeds 1 --verbose");
                 failed += 1;
             }
         }
