@@ -21,7 +21,7 @@ lab="python3 cc curl ip openssl pgrep systemd-analyze"
 go35=$cache/etcd-3.5/bin
 go36=$cache/etcd-3.6/bin
 go37=$cache/etcd-3.7/bin
-# The three binaries under test: the release build, or in the release tier the archive's static binaries.
+# The three binaries under test: the build of `cargo run`, or in the release tier the archive's static binaries.
 bin=$work/bin
 artifacts=$work/artifacts
 [[ $tier != release ]] || artifacts=$PWD/target/artifacts
@@ -70,11 +70,18 @@ stage_deny() {
   cargo deny --offline check --hide-inclusion-graph licenses bans sources
 }
 
-# These two share a target directory of their own, so that no build waits for Cargo's lock while they wait for the CPU.
+# These three share a target directory of their own, so that no build waits for Cargo's lock while they wait for the CPU.
 stage clippy quick spare "clippy, with warnings as errors" "" "" "$rust protoc"
 stage_clippy() { CARGO_TARGET_DIR=$cache/check cargo clippy --workspace --all-targets --locked -- -D warnings; }
 
-stage api default spare "public Rust items: none has disappeared, and new ones are internal" "clippy" "" "$rust python3"
+# The other stages build with debug assertions, and with the features that the tests enable.
+stage clippy-shipped default spare "clippy, with the features of the shipped binaries" "clippy" "" "$rust"
+stage_clippy_shipped() {
+  CARGO_TARGET_DIR=$cache/check CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+    cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
+}
+
+stage api default spare "public Rust items: none has disappeared, and new ones are internal" "clippy-shipped" "" "$rust python3"
 stage_api() { CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
 
 # Builds
@@ -94,8 +101,8 @@ stage_binaries() {
     packaging/release "$artifacts"
     tar --extract --file "$artifacts"/*.tar.gz --directory "$bin" --strip-components 1 --wildcards '*/etcd' '*/etcd?tl'
   else
-    QUORATE_COMMIT=$(packaging/commit) cargo build --release --locked --package=etcd --package=etcdctl --package=etcdutl --package=manuals
-    cp target/release/{etcd,etcdctl,etcdutl} "$bin/"
+    QUORATE_COMMIT=$(packaging/commit) cargo build --locked --bin={etcd,etcdctl,etcdutl,manuals}
+    cp target/debug/{etcd,etcdctl,etcdutl,manuals} "$bin/"
   fi
 }
 
@@ -134,11 +141,13 @@ stage_client_libraries() { tests/suites/differential/run "$cache/differential" -
 # Rust tests
 
 # Their clusters elect a leader after a second of silence, which other stages' compilers and syncs can cause.
+# They mostly wait, so they get more threads than there are cores.
+test_threads=$(($(nproc) + 3))
 stage test quick alone "cargo test, as in the README; in the quick tier, only the unit tests" "test-build" "" "$rust openssl"
-stage_test() { cargo test --locked --no-fail-fast "${test_targets[@]}"; }
+stage_test() { RUST_TEST_THREADS=$test_threads cargo test --locked --no-fail-fast "${test_targets[@]}"; }
 
 stage long-tests default alone "Rust tests that are marked as long" "test-build" "offline" "$rust openssl"
-stage_long_tests() { filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ --skip sim::; }
+stage_long_tests() { RUST_TEST_THREADS=$test_threads filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ --skip sim::; }
 
 stage sim-tests default spare "the simulator's tests that are marked as long" "test-build" "" ""
 stage_sim_tests() { "$tool/integration" --ignored sim:: | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
@@ -261,7 +270,7 @@ stage_packages() {
   if [[ $tier == release ]]; then
     tests/suites/packaging/release "$artifacts"
   else
-    BINARIES=target/release packaging/release "$artifacts"
+    DPKG_DEB_COMPRESSOR_LEVEL=0 QUORATE_GZIP_LEVEL=1 BINARIES=$bin packaging/release "$artifacts"
     tests/suites/packaging/release --dynamic "$artifacts"
   fi
 }
@@ -276,10 +285,12 @@ stage deb-install default test "install the package over Debian's etcd" "package
 stage_deb_install() { tests/suites/packaging/run "$artifacts"/etcd-server_*.deb; }
 
 stage notices default test "SBOM, third-party notices and features" "binaries" "" "$rust python3"
-stage_notices() { tests/suites/packaging/parts "$bin"; }
+stage_notices() {
+  if [[ $tier == release ]]; then tests/suites/packaging/parts "$bin"; else tests/suites/packaging/parts "$bin" --development; fi
+}
 
 stage image default test "the container image" "binaries" "root mount netns" "$rust python3 ip jq openssl"
-stage_image() { timeout 300 tests/suites/packaging/image "$bin"; }
+stage_image() { QUORATE_GZIP_LEVEL=1 timeout 300 tests/suites/packaging/image "$bin"; }
 
 stage interop default test "etcd 3.5's tools against our files and server" "binaries go-tools etcd35" "offline" "python3 jq"
 stage_interop() {
@@ -362,8 +373,8 @@ stage differential default alone "short faults harm no client more than on etcd"
   "root mount netns tun" "nginx haproxy ip"
 stage_differential() {
   # etcd fails nothing in these faults. In even the shortest partition, it sometimes fails a read.
-  tests/suites/differential/run "$cache/differential" -faults "$tool/faults" -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 \
-    pause-2s pause-3s
+  PATH=$PATH:/usr/sbin "$cache/differential/differential" -installed "$cache/differential" -faults "$tool/faults" \
+    -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 pause-2s pause-3s
 }
 
 stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries go-tools etcd37" "root ptrace cgroup" \
@@ -379,8 +390,15 @@ stage_doctor() {
 stage endurance default alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
   "ip mkfs.ext4"
 stage_endurance() {
-  # The rate is what the unoptimized harness can check.
-  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --from-window 3 --windows 1 --window 135 --rate 600
+  local seed=${QUORATE_SEED:-} commit
+  if [[ -z $seed ]]; then
+    # A source archive has no commit.
+    if commit=$(git rev-parse HEAD 2>/dev/null); then seed=$((16#${commit:0:8})); else seed=$SRANDOM; fi
+  fi
+  echo "to repeat this schedule: QUORATE_SEED=$seed .ci/run $([[ $tier != release ]] || echo "release ")endurance"
+  # Window 2 is about healing, and 1 and 3 mix all faults. The rate is what the unoptimized harness can check.
+  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --seed "$seed" --from-window $((seed % 3 + 1)) --windows 1 \
+    --window 135 --rate 600
 }
 
 stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3 openssl"

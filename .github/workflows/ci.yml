@@ -40,7 +40,7 @@ jobs:
           apt-get update -q && apt-get install -q -y python3-venv
       - uses: Swatinem/rust-cache@v2
         with:
-          # The tiers build different profiles.
+          # The smoke tier builds less.
           shared-key: ${{ env.TIER == 'smoke' && 'smoke' || 'full' }}
           # A tag can read main's cache, but no other run could read the tag's.
           save-if: ${{ github.ref_type != 'tag' }}
