@@ -74,6 +74,23 @@ pub trait Disk: Send + Sync + 'static {
         }
         self.create_dir(path, mode)
     }
+
+    /// As [`Disk::create_dir_all`], and syncs each new directory entry. An error comes with the directory that failed.
+    #[doc(hidden)]
+    fn create_dir_durably<'p>(&self, path: &'p Path, mode: u32) -> Result<(), (&'p Path, io::Error)> {
+        let with_path = |error: io::Error| (path, error);
+        // The last ancestor of a relative path is empty, and stands for the working directory.
+        if path == Path::new("") || self.exists(path).map_err(with_path)? {
+            return Ok(());
+        }
+        self.create_dir_durably(path.parent().unwrap_or(Path::new("")), mode)?;
+        match self.create_dir(path, mode) {
+            // Another process may have created it, and a path such as `new/..` exists as soon as `new` does.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && self.exists(path).map_err(with_path)? => {}
+            made => made.map_err(with_path)?,
+        }
+        self.sync_name(path).map_err(with_path)
+    }
 }
 
 /// An open file. Offsets are in bytes from its start. No write is durable before a sync.

@@ -1,9 +1,9 @@
 //! The `file://` target: a directory, usually on a network share.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -54,17 +54,8 @@ impl Store for DirectoryStore {
 
     fn create_folder(&self, dir: &str) -> io::Result<()> {
         let dir = self.root.join(dir);
-        if dir.exists() {
-            return Ok(());
-        }
-        let new_parents: Vec<&Path> = self.root.ancestors().take_while(|path| !path.exists()).collect();
-        let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir);
-        created.map_err(|error| with_path(&dir, &error))?;
-        // The entries of the new directories must also survive a power failure.
-        for path in new_parents {
-            OsDisk::default().sync_name(path).map_err(|error| with_path(path, &error))?;
-        }
-        sync(&self.root)
+        let created = OsDisk::default().create_dir_durably(&dir, DIR_MODE);
+        created.map_err(|(_, error)| with_path(&dir, &error))
     }
 
     fn folders(&self) -> io::Result<Vec<String>> {

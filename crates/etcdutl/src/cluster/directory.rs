@@ -1,9 +1,9 @@
 //! A cluster's directory: reads the description and the CAs, and derives the files of the hosts and clients.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use compat::errno;
@@ -405,15 +405,8 @@ impl Directory {
 }
 
 fn create_directory(path: &Path) -> Result<(), Failure> {
-    // The last ancestor of a relative path is empty, and stands for the working directory.
-    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
-    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    created.map_err(|error| failed("mkdir", path, &error))?;
-    for dir in missing {
-        OsDisk::default().sync_name(dir).map_err(|error| failed("sync", dir, &error))?;
-    }
-    Ok(())
+    let created = OsDisk::default().create_dir_durably(path, 0o700);
+    created.map_err(|(_, error)| failed("mkdir", path, &error))
 }
 
 impl Pending {

@@ -20,7 +20,6 @@ mod second_wal;
 mod v2;
 mod wal_scan;
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -489,21 +488,10 @@ fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Resul
 /// Creates a directory and its missing parents. Each new directory entry is synced, because acknowledged writes will be
 /// stored under it.
 fn create_dir_durably(disk: &DynDisk, path: &Path) -> Result<(), OpenError> {
-    let disk_error = |error| OpenError::Disk {
-        path: path.to_path_buf(),
+    disk.create_dir_durably(path, DIR_MODE).map_err(|(dir, error)| OpenError::Disk {
+        path: dir.to_path_buf(),
         error,
-    };
-    if path == Path::new("") || disk.exists(path).map_err(disk_error)? {
-        return Ok(());
-    }
-    let parent = path.parent().unwrap_or(Path::new(""));
-    create_dir_durably(disk, parent)?;
-    match disk.create_dir(path, DIR_MODE) {
-        // A path such as `new/..` exists as soon as `new` does.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && disk.exists(path).map_err(disk_error)? => {}
-        made => made.map_err(disk_error)?,
-    }
-    disk.sync_name(path).map_err(disk_error)
+    })
 }
 
 /// Syncs the directory entries of the whole path before anything is written under it. An earlier first startup may have
