@@ -131,6 +131,7 @@ mod tests {
         marker.create().unwrap();
         assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());
         marker.discard_data().unwrap();
+        assert!(disk.read_file(&config.db_path()).is_err());
         assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());
     }
 }

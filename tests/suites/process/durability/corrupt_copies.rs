@@ -17,12 +17,13 @@ const PART_OF_VALUE: &[u8] = &[b'x'; 30];
 
 /// Writes a value, and corrupts it in the database file.
 fn put_and_corrupt(spec: &MemberSpec, member: &Member) {
-    assert!(put(member, PART_OF_VALUE.len()));
+    // The value has its own pages, which no later commit moves.
+    assert!(put(member, 9000));
     // This commits it.
     assert!(post(member, "maintenance/defragment", &json!({})).contains("200 OK"));
     let path = spec.data.join(DATABASE);
     let (bytes, file) = (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
-    for at in (0..bytes.len()).filter(|at| bytes[*at..].starts_with(PART_OF_VALUE)) {
+    for at in (0..bytes.len()).step_by(1000).filter(|at| bytes[*at..].starts_with(PART_OF_VALUE)) {
         file.write_all_at(b"y", at as u64).unwrap();
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::strace::inject_error;
-use super::{DATABASE, FIRST_SEGMENT, post, put, tempdir, wait_for_commit, with_lagging_member};
+use super::{DATABASE, FIRST_SEGMENT, post, put, put_large, tempdir, wait_for_commit, with_lagging_member};
 use testkit::member::{Member, MemberSpec};
 use testkit::wait::{WAIT_TIMEOUT, wait_for_log};
 
@@ -74,7 +74,9 @@ async fn needs_strace_a_failed_defragmentation_is_fatal() {
         let mut spec = MemberSpec::new(dir.path()).with(&[&format!("--auto-defrag={is_automatic}")]);
         prepare_failure(&mut spec, "ftruncate");
         let member = spec.start();
-        assert!((0..40).all(|_| put(&member, 300_000)));
+        for _ in 0..40 {
+            put_large(&member, 300_000, 0).await.unwrap();
+        }
         // Otherwise, that commit could fail to extend the file.
         wait_for_commit(&spec, &member).await;
         begin_failing(&spec, DATABASE);

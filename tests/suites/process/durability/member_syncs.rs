@@ -5,7 +5,9 @@ use std::fs;
 use serde_json::json;
 
 use super::strace::{self, Kind};
-use super::{DATABASE, FIRST_SEGMENT, find, post, put, tempdir, wait_for_backup, with_backup, with_lagging_member};
+use super::{
+    DATABASE, FIRST_SEGMENT, find, post, put, put_large, tempdir, wait_for_backup, with_backup, with_lagging_member,
+};
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
 use testkit::wait::wait_for_log;
@@ -42,9 +44,9 @@ async fn needs_strace_a_full_segment_is_synced_before_the_next_appears() {
     strace::record(&mut spec);
     let member = spec.start();
     // These fail for their unknown lease, so they fill only the WAL.
-    let request = json!({"key": "aw==", "value": "eHh4".repeat(450_000), "lease": 1});
     for _ in 0..50 {
-        post(&member, "kv/put", &request);
+        let refusal = put_large(&member, 1_350_000, 1).await.unwrap_err();
+        assert!(refusal.message.contains("lease not found"), "{refusal:?}");
     }
     let trace = strace::stop(&spec, member).await;
     let last = trace.all(Kind::Write, FIRST_SEGMENT).pop().unwrap();

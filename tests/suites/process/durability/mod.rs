@@ -8,11 +8,12 @@ mod tool_syncs;
 
 use std::path::Path;
 
+use api::pb::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, PUT};
 use testkit::member::{Member, MemberSpec};
-use testkit::requests::http_post;
+use testkit::requests::{call, connect, http_post};
 use testkit::wait::{ensure, until};
 
 const FIRST_SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
@@ -33,6 +34,17 @@ fn put(member: &Member, bytes: usize) -> bool {
     post(member, "kv/put", &json!({"key": "aw==", "value": "eHh4".repeat(bytes / 3)})).contains("200 OK")
 }
 
+/// Uses gRPC, because an unoptimized gateway takes most of a second to decode each megabyte.
+async fn put_large(member: &Member, bytes: usize, lease: i64) -> Result<pb::PutResponse, http2::Status> {
+    let request = pb::PutRequest {
+        key: "k".into(),
+        value: vec![b'x'; bytes].into(),
+        lease,
+        ..pb::PutRequest::default()
+    };
+    call(&connect(&member.endpoint).await.unwrap(), PUT, &request).await
+}
+
 fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
     bytes.windows(part.len()).position(|window| window == part)
 }
@@ -40,8 +52,11 @@ fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
 /// Waits until a commit has written all earlier puts to the database file. It works once for each member.
 async fn wait_for_commit(spec: &MemberSpec, member: &Member) {
     post(member, "kv/put", &json!({"key": "dGhlIGxhc3Qga2V5"}));
-    let is_written =
-        async || find(&std::fs::read(spec.data.join(DATABASE)).unwrap(), b"the last key").ok_or("no commit");
+    let is_written = async || {
+        let bytes = std::fs::read(spec.data.join(DATABASE)).unwrap();
+        // Unlike `find`, this search is fast in an unoptimized build.
+        ensure(String::from_utf8_lossy(&bytes).contains("the last key"), "no commit")
+    };
     until(is_written, || member.log_text()).await;
 }
 
@@ -63,8 +78,8 @@ async fn wait_for_backup(spec: &MemberSpec, member: &Member) {
 }
 
 async fn back_up_now(member: &Member) -> Result<api::pb::quorate::BackupStatusResponse, http2::Status> {
-    let client = testkit::requests::connect(&member.endpoint).await.unwrap();
-    testkit::requests::call(&client, "/quorate.v1.Backup/Snapshot", &api::pb::quorate::BackupSnapshotRequest {}).await
+    let client = connect(&member.endpoint).await.unwrap();
+    call(&client, "/quorate.v1.Backup/Snapshot", &api::pb::quorate::BackupSnapshotRequest {}).await
 }
 
 /// A cluster whose member 2 is stopped, and so far behind that it needs a snapshot.
