@@ -211,3 +211,21 @@ impl GradualRewrite {
         self.next = wanted.next().map(|entry| entry.position);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+
+    /// Later commits append only to the new file, so the old one would be stale if it returned.
+    #[test]
+    fn the_new_file_of_a_large_database_is_durable_once_installed() {
+        let (disk, path) = (SimDisk::new(), Path::new("/checksums"));
+        disk.install_file(path, b"old").unwrap();
+        let mut rewrite = Rewrite::new(&disk.dyn_disk(), path, true, true);
+        let len = rewrite.end_with(&Frame::default()).unwrap();
+        rewrite.install(path).unwrap();
+        assert_eq!(disk.crash_losing_all().read_file(path).unwrap().len() as u64, len);
+    }
+}

@@ -344,6 +344,49 @@ fn for_each_entry(log: &mut dyn Log, mut from: u64, last: u64, mut take: impl Fn
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object::Meta;
+    use crate::segment::Segment;
+    use crate::uploader::testing::Member;
+
+    /// The object names of a history of cluster 1 that has only this entry.
+    fn files_of(format: u32, entry: Entry) -> Vec<String> {
+        if format == 1 {
+            let mut draft = Draft::new(1);
+            draft.push(&entry);
+            return vec![draft.name().to_string()];
+        }
+        let segment = Segment {
+            marks: Vec::new(),
+            entries: vec![entry],
+        };
+        let (file, _, _) = segment.encode(Point { index: 0, hash: 0 }, 0);
+        vec![file, Meta { cluster: 1, recipients: 0 }.to_string()]
+    }
+
+    #[test]
+    fn a_history_is_own_only_if_its_cluster_and_its_entries_match() {
+        let mut member = Member::new();
+        let own = member.wal.read(1, 1, MAX_SEGMENT_BYTES).unwrap().remove(0);
+        let other = Entry {
+            data: Some("another write".into()),
+            ..own.clone()
+        };
+        let name = HistoryName::parse("0000000000000001-20261218T080000Z").unwrap();
+        for format in [1, FORMAT] {
+            for (cluster, entry, verdict) in [
+                (1, &own, Verdict::Own),
+                (2, &own, Verdict::Unrelated),
+                (1, &other, Verdict::Unrelated),
+            ] {
+                let mut tracked = Tracked::new(name, Duration::ZERO);
+                for file in files_of(format, entry.clone()) {
+                    tracked.add(file, Duration::ZERO);
+                }
+                tracked.judge(&mut member.wal, &member.uploader.timeline, cluster, None).unwrap();
+                assert_eq!(tracked.verdict, verdict, "format {format}, cluster {cluster}, {entry:?}");
+            }
+        }
+    }
 
     #[test]
     fn the_highest_clock_in_a_name_does_not_overflow() {

@@ -3,7 +3,10 @@
 use std::fs::File;
 use std::path::Path;
 
+use api::pb::raftpb::Entry;
 use backup::Moment;
+use backup::object::Point;
+use backup::segment::Segment;
 use backup::target::with_identity;
 use etcdutl::backup::{Changes, changes, export, list, verify};
 use etcdutl::print::Format;
@@ -125,4 +128,31 @@ fn history_shows_each_change_of_a_key() {
     assert!(rows[1]["time"].as_str() > fixture.expected["middle"]["time"].as_str());
     assert_eq!(found("app/", true).len(), 20);
     assert_eq!(found("start", false)[0]["time"], Value::Null, "only the first snapshot holds it");
+}
+
+#[test]
+fn segments_of_two_clusters_neither_verify_nor_restore() {
+    let fixture = Fixture::unpack("plain");
+    let history = fixture.dir.path().join("target/cdf818194e3a8c32-20261225T183825Z");
+    // Only format 2 has running hashes. Each segment starts from hash 0, so none continues another.
+    let append_after = |index: u64| {
+        let entry = Entry {
+            term: Some(9),
+            index: Some(index + 1),
+            ..Entry::default()
+        };
+        let segment = Segment {
+            marks: Vec::new(),
+            entries: vec![entry],
+        };
+        let (file, _, bytes) = segment.encode(Point { index, hash: 0 }, 0);
+        std::fs::write(history.join(file), bytes).unwrap();
+    };
+    append_after(17);
+    assert!(verify(&fixture.url).unwrap().contains("is intact"));
+    append_after(18);
+    let failure = verify(&fixture.url).unwrap_err();
+    assert!(failure.text.contains("two clusters wrote to it, from index 18"), "{failure:?}");
+    let failure = restore(&disk(), &fixture.restore_request("new", Until::Newest), log::nowhere).unwrap_err();
+    assert!(failure.text.contains("another cluster wrote it"), "{failure:?}");
 }

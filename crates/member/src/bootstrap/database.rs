@@ -294,3 +294,23 @@ impl Database {
         Ok(alarms)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_received_database_durably_replaces_the_old_one_and_its_checksums() {
+        let (disk, config) = (SimDisk::new(), Config::single("m0", "/data".into(), "", ""));
+        let (database, checksums) = (file(&disk.dyn_disk(), &config), config.member_dir().join("checksums"));
+        disk.install_file(&checksums, b"old").unwrap();
+        disk.install_file(&database.path(), b"old").unwrap();
+        disk.install_file(&database.received(7), b"new").unwrap();
+        database.take_received(7).unwrap();
+        let after = disk.crash_losing_all();
+        assert_eq!(after.read_file(&database.path()).unwrap(), b"new");
+        assert!(after.read_file(&checksums).is_err());
+    }
+}

@@ -188,3 +188,40 @@ impl Incoming {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use world::sim::SimDisk;
+
+    use super::*;
+
+    /// The install may follow at once, and startup ignores a snapshot that no hard state commits.
+    #[test]
+    fn the_hard_state_that_commits_a_saved_snapshot_is_durable() {
+        let (disk, wal_dir) = (SimDisk::new(), Path::new("/wal"));
+        let mut log = Wal::create(&disk.dyn_disk(), wal_dir, b"metadata").unwrap();
+        let metadata = raftpb::SnapshotMetadata {
+            index: Some(7),
+            term: Some(2),
+            conf_state: Some(raftpb::ConfState::default()),
+        };
+        let incoming = Incoming::new(raftpb::Snapshot {
+            metadata: Some(metadata),
+            data: None,
+        });
+        let hard_state = raftpb::HardState {
+            term: Some(2),
+            vote: None,
+            commit: Some(7),
+        };
+        let batch = WalBatch {
+            entries: &[],
+            hard_state: Some(&hard_state),
+        };
+        incoming
+            .save(&disk.dyn_disk(), Path::new("/"), &mut log, &batch, &mut |_| {})
+            .unwrap();
+        let valid = wal::valid_snapshots(&disk.crash_losing_all().dyn_disk(), wal_dir).unwrap();
+        assert_eq!(valid.last().unwrap().index(), 7);
+    }
+}

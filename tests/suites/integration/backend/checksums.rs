@@ -109,6 +109,29 @@ fn no_flipped_bit_is_read_as_data() {
 }
 
 #[test]
+fn a_compaction_reads_no_corrupt_header() {
+    let disk = filled();
+    let (backend, _committer) = open(&disk);
+    let view = backend.view();
+    let record = view.record_sums(Revision::new(1, 0), Revision::new(REVISIONS, 0), 1).unwrap()[0];
+    assert!(view.keys().unwrap().ascending().get_header(&record).is_ok());
+    let bytes = disk.read_file(Path::new(DB)).unwrap();
+    for offset in (0..bytes.len()).filter(|offset| bytes[*offset..].starts_with(b"value ")) {
+        disk.flip_bits(Path::new(DB), offset as u64, 1);
+    }
+    assert!(view.keys().unwrap().ascending().get_header(&record).is_err());
+}
+
+#[test]
+fn rebuilt_checksums_are_durably_marked_as_unverified() {
+    let (disk, marker) = (filled(), Path::new("/unverified"));
+    assert!(!disk.exists(marker).unwrap());
+    disk.remove_file(Path::new(SUMS)).unwrap();
+    let _opened = open(&disk);
+    assert!(disk.crash_losing_all().exists(marker).unwrap());
+}
+
+#[test]
 fn a_small_database_passes_a_scrub() {
     assert_eq!(open(&filled()).0.view().scrub(RevisionKey::default(), usize::MAX).unwrap(), None);
 }

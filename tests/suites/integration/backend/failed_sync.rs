@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
-use backend::{Backend, Batch, Bucket, Committer, Options};
+use backend::{Backend, BackendError, Batch, Bucket, Committer, Options};
 use world::sim::{EIO, Fault, SimDisk};
 
 const DB: &str = "/db";
@@ -62,4 +62,15 @@ fn commits_after_a_failed_sync_outlive_a_power_cut() {
             assert_eq!(indexes(&after), (1..=index).collect::<Vec<_>>(), "call {call}");
         }
     }
+}
+
+#[test]
+fn a_failed_commit_is_never_retried() {
+    let disk = SimDisk::new();
+    let (backend, mut committer) = open(&disk);
+    disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
+    backend.append(batch(1));
+    assert!(committer.commit().is_err());
+    assert!(matches!(committer.commit(), Err(BackendError::Poisoned)));
+    assert!(matches!(committer.reclaim(1), Err(BackendError::Poisoned)));
 }

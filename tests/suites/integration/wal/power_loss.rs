@@ -5,12 +5,13 @@ use super::history;
 
 use std::path::Path;
 
+use api::pb::{raftpb, walpb};
 use history::{Model, Run, Step, recover, steps};
 use proptest::prelude::*;
-use wal::WalError;
-use world::Disk;
+use wal::{SnapError, Wal, WalError, snap};
 use world::os::SplitMix;
 use world::sim::{EIO, ENOSPC, Fate, Fault, SimDisk};
+use world::{Disk, OpenMode};
 
 /// Runs a history to its end or to the first error.
 fn run_history(disk: &SimDisk, segment_bytes: u64, history: &[Step]) -> (Run, Option<WalError>) {
@@ -277,10 +278,7 @@ proptest! {
     }
 }
 
-/// A second sync would succeed, although the kernel has dropped the data.
-#[test]
-fn a_failed_sync_is_never_retried() {
-    let disk = SimDisk::new();
+fn with_unsynced_entry(disk: &SimDisk) -> Wal {
     let append = Step::Append {
         entries: 1,
         rewind: 0,
@@ -288,8 +286,28 @@ fn a_failed_sync_is_never_retried() {
         zeros: false,
         state: false,
     };
-    let (run, _) = run_history(&disk, 1 << 20, &[append]);
-    let mut wal = run.wal.unwrap();
+    run_history(disk, 4096, &[append]).0.wal.unwrap()
+}
+
+/// Leaves a file whose content is only in the page cache.
+fn write_and_fail_sync(disk: &SimDisk, path: &Path, content: &[u8]) {
+    disk.install_file(path, &[]).unwrap();
+    let file = disk.open(path, OpenMode::ReadWrite).unwrap();
+    file.write_at(content, 0).unwrap();
+    disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
+    assert!(file.sync_data().is_err());
+}
+
+fn count_entries(disk: &SimDisk) -> usize {
+    let read = wal::read(&disk.dyn_disk(), Path::new(history::DIR), &walpb::Snapshot::default());
+    read.unwrap().entries.len()
+}
+
+/// A second sync would succeed, although the kernel has dropped the data.
+#[test]
+fn a_failed_sync_is_never_retried() {
+    let disk = SimDisk::new();
+    let mut wal = with_unsynced_entry(&disk);
     disk.fault_at(disk.calls() + 1, Fault::Errno(EIO));
     assert!(wal.sync().is_err());
     assert!(matches!(wal.sync(), Err(WalError::Poisoned { .. })));
@@ -305,4 +323,48 @@ fn purged_segments_stay_removed_after_power_loss() {
     let removed = wal::purge(&disk.dyn_disk(), dir, 1).unwrap();
     assert_eq!(removed.len(), 1);
     assert!(!disk.crash_losing_all().exists(&dir.join(&removed[0])).unwrap());
+}
+
+#[test]
+fn close_syncs_the_last_entries() {
+    let disk = SimDisk::new();
+    let wal = with_unsynced_entry(&disk);
+    assert_eq!(count_entries(&disk.crash_losing_all()), 0);
+    wal.close().unwrap();
+    assert_eq!(count_entries(&disk.crash_losing_all()), 1);
+}
+
+#[test]
+fn entries_that_were_read_survive_power_loss() {
+    let disk = SimDisk::new();
+    let _wal = with_unsynced_entry(&disk);
+    assert_eq!(count_entries(&disk), 1);
+    assert_eq!(count_entries(&disk.crash_losing_all()), 1);
+}
+
+/// A restore, or etcd's first start, can be killed directly after this rename.
+#[test]
+fn open_syncs_the_name_of_a_renamed_wal_directory() {
+    let (disk, renamed) = (SimDisk::new(), Path::new("/member/renamed"));
+    with_unsynced_entry(&disk).close().unwrap();
+    disk.rename(Path::new(history::DIR), renamed).unwrap();
+    let _opened = Wal::open(&disk.dyn_disk(), renamed, &walpb::Snapshot::default()).unwrap();
+    assert!(disk.crash_losing_all().exists(renamed).unwrap());
+}
+
+#[test]
+fn a_leftover_segment_whose_sync_failed_becomes_durable() {
+    let disk = SimDisk::new();
+    let mut wal = with_unsynced_entry(&disk);
+    write_and_fail_sync(&disk, &Path::new(history::DIR).join("0.tmp"), &[0; 512]);
+    wal.start_segment().unwrap();
+    assert!(disk.unsynced().is_empty(), "{:?}", disk.unsynced());
+}
+
+#[test]
+fn a_snap_file_whose_sync_failed_is_not_read_from_the_page_cache() {
+    let (disk, path) = (SimDisk::new(), Path::new("/unsynced.snap"));
+    write_and_fail_sync(&disk, path, &snap::encode(&raftpb::Snapshot::default()));
+    assert!(snap::decode(disk.read_file(path).unwrap().into(), path).is_ok());
+    assert!(matches!(snap::read(&disk.dyn_disk(), path), Err(SnapError::Empty { .. })));
 }

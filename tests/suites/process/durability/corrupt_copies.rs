@@ -90,7 +90,7 @@ fn needs_strace_a_corrupt_download_never_gets_the_snapshots_name() {
     let (listener, endpoint) = (TcpListener::bind("127.0.0.1:0").unwrap(), member.endpoint.clone());
     let command = format!("etcdctl --endpoints={} snapshot save $DIR/saved.db", listener.local_addr().unwrap());
     std::thread::spawn(move || relay_and_corrupt(&listener, &endpoint));
-    let (output, trace) = strace::try_run(dir.path(), &command);
+    let (output, trace) = strace::try_run(dir.path(), &command, &[]);
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
         !output.status.success() && error.contains("the downloaded snapshot is corrupt"),

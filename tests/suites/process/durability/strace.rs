@@ -216,8 +216,9 @@ pub async fn stop(spec: &MemberSpec, member: Member) -> Trace {
     Trace::checked(&trace_path(spec))
 }
 
-/// Runs an `etcdctl` or `etcdutl` command, in which `$DIR` stands for `dir`, and asserts the rules.
-pub fn try_run(dir: &Path, command: &str) -> (Output, Trace) {
+/// Runs an `etcdctl` or `etcdutl` command, in which `$DIR` stands for `dir`, and asserts the rules. `options` are for
+/// strace.
+pub fn try_run(dir: &Path, command: &str, options: &[&str]) -> (Output, Trace) {
     let mut words = command.split(' ').map(|word| word.replace("$DIR", dir.to_str().unwrap()));
     let binary = etcd_binary().with_file_name(words.next().unwrap());
     assert!(binary.exists(), "{binary:?} is missing: build it in the same profile as the tests");
@@ -226,6 +227,7 @@ pub fn try_run(dir: &Path, command: &str) -> (Output, Trace) {
     strace
         .args(["-f", "--seccomp-bpf", "-y", CALLS, "-o"])
         .arg(&path)
+        .args(options)
         .arg(binary)
         .args(words);
     (strace.output().expect("strace is installed"), Trace::checked(&path))
@@ -233,7 +235,7 @@ pub fn try_run(dir: &Path, command: &str) -> (Output, Trace) {
 
 /// Like [`try_run`], for a command that must succeed.
 pub fn run(dir: &Path, command: &str) -> Trace {
-    let (output, trace) = try_run(dir, command);
+    let (output, trace) = try_run(dir, command, &[]);
     assert!(output.status.success(), "{command}: {output:?}");
     trace
 }

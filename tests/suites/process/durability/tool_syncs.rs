@@ -2,7 +2,7 @@
 
 use api::pb::etcdserverpb as pb;
 
-use super::strace::{Kind, run};
+use super::strace::{Kind, run, try_run};
 use super::{DATABASE, put, tempdir, wait_for_backup, with_backup};
 use testkit::cluster::{Cluster, MEMBER_REMOVE};
 use testkit::member::MemberSpec;
@@ -50,6 +50,7 @@ fn needs_strace_a_defragmented_or_recovered_database_is_durable() {
     assert!(put(&member, 9));
     member.terminate();
     let defrag = run(dir.path(), "etcdutl defrag --data-dir=$DIR/data");
+    assert!(!dir.path().join("data/member/checksums").exists());
     // This sync makes the removal of the old checksums durable.
     assert!(defrag.expect(Kind::Sync, "member>").precedes(defrag.expect(Kind::Rename, DATABASE)));
     std::fs::remove_dir_all(dir.path().join("data/member/wal")).unwrap();
@@ -78,4 +79,28 @@ async fn needs_strace_a_removed_members_volume_is_set_aside_durably() {
     let port = cluster.specs[0].client_port;
     let command = format!("etcdctl --endpoints=127.0.0.1:{port} chart prepare-volume --data-dir=$DIR/m2");
     run(dir.path(), &command).expect(Kind::Rename, "removed-");
+}
+
+/// Opening the copy syncs it too, but attributes a first error to an earlier process.
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn needs_strace_a_restore_fails_if_its_copy_cannot_be_synced() {
+    let dir = tempdir();
+    let spec = with_backup(dir.path(), "backups");
+    let member = spec.start();
+    assert!(put(&member, 9));
+    wait_for_backup(&spec, &member).await;
+    member.terminate();
+    std::fs::remove_dir_all(spec.data.join("member/wal")).unwrap();
+    let copy = dir.path().join("new/member/snap/db.tmp.restore").display().to_string();
+    for command in [
+        "etcdutl snapshot restore file://$DIR/backups --data-dir=$DIR/new",
+        "etcdutl snapshot restore $DIR/data/member/snap/db --skip-hash-check --data-dir=$DIR/new",
+        "etcdutl recover --data-dir=$DIR/data --output-dir=$DIR/new",
+    ] {
+        let (output, _) = try_run(dir.path(), command, &["-P", &copy, "--inject=fdatasync:error=EIO:when=1"]);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains(&format!("Error: sync {copy}: ")), "{command}: {error}");
+        assert!(!output.status.success() && !dir.path().join("new").exists(), "{command}");
+    }
 }
