@@ -1,12 +1,14 @@
 //! Which member may send a copy of its database for a repair, and which caller may fetch it.
 
+use api::pb::etcdserverpb as pb;
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::lagging_follower::{BRIEFLY, Lagging};
 use crate::peer_identity::{Caller, add_learner};
 use crate::repair::{REPAIRED, damage, lone_member, read_setting, stop, write_setting};
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, MEMBER_REMOVE};
 use testkit::wait::{ensure, until};
 
 const OFFER: &str = "POST /members/repair";
@@ -95,6 +97,22 @@ async fn a_donor_lends_one_copy_and_only_to_the_process_at_the_members_url() {
     other.assert_refused(IMAGE, &request(token), "the copy was released").await;
     receiver.assert_refused(IMAGE, &request(token - 1), "the copy was released").await;
     assert_eq!(receiver.send(IMAGE, &request(token)).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_lagging_donor_lends_no_copy_to_a_removed_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let lagging = Lagging::start(dir.path(), &[]).await;
+    let cluster = &lagging.cluster;
+    let id = add_receiver(cluster, "own").await;
+    // After a linearizable read, the follower knows the receiver.
+    cluster.get(lagging.follower, "key", false).await;
+    let receiver = Caller::of(cluster, lagging.follower).await.with("Quorate-Secret", "own");
+    lagging.delay_next_change(BRIEFLY);
+    let _: pb::MemberRemoveResponse =
+        cluster.call(lagging.leader, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+    let request = MemberRequest { member: id, token: 0 }.encode_to_vec();
+    receiver.assert_refused(OFFER, &request, "is not a member").await;
 }
 
 #[tokio::test]

@@ -1,16 +1,14 @@
-//! The changes that `etcdctl member prune` and `member replace` refuse, although the cluster would accept them.
+//! The changes that `etcdctl member prune` and `member replace` refuse, although the cluster would accept them,
+//! and the member list on which `member ok-to-stop` relies.
+
+use api::pb::etcdserverpb as pb;
 
 use super::diagnose::run;
-use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags, named_spec};
 use testkit::member::{Member, MemberSpec};
-use testkit::requests::http;
+use testkit::ports::free_port;
+use testkit::requests::{gofail, http};
 use testkit::wait::{ensure, until, wait_for_log};
-
-pub fn check() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(prune_and_replace_rely_on_no_voter_that_is_down());
-    runtime.block_on(replace_promotes_no_learner_that_is_down());
-}
 
 fn peer_url(spec: &MemberSpec) -> String {
     format!("http://127.0.0.1:{}", spec.peer_port)
@@ -30,9 +28,12 @@ async fn wait_for_active_peers(member: &Member, count: usize) {
     until(has_noticed, || member.log_text()).await;
 }
 
-async fn prune_and_replace_rely_on_no_voter_that_is_down() {
+#[tokio::main(flavor = "current_thread")]
+pub async fn prune_and_replace_rely_on_no_voter_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
+    // Each member must have published its name before it is killed.
+    cluster.leader().await;
     [2, 0].into_iter().for_each(|index| cluster.kill(index));
     cluster.specs[0]
         .arguments
@@ -57,7 +58,8 @@ async fn prune_and_replace_rely_on_no_voter_that_is_down() {
     );
 }
 
-async fn replace_promotes_no_learner_that_is_down() {
+#[tokio::main(flavor = "current_thread")]
+pub async fn replace_promotes_no_learner_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let (voter, mut learner) = (MemberSpec::new(dir.path()), named_spec(dir.path(), 1));
     let (member, url) = (voter.start(), peer_url(&learner));
@@ -70,4 +72,32 @@ async fn replace_promotes_no_learner_that_is_down() {
     wait_for_active_peers(&member, 0).await;
     let command = format!("member replace default --peer-urls={url} --dry-run --command-timeout=2s");
     assert_refused(&member, &command, "is down");
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn ok_to_stop_takes_the_list_of_a_current_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    let (leader, failpoints) = (cluster.leader().await, format!("127.0.0.1:{}", free_port()));
+    let stale = (leader + 1) % 3;
+    cluster.kill(stale);
+    cluster.specs[stale].environment.push(("GOFAIL_HTTP".into(), failpoints.clone()));
+    cluster.specs[stale]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push("--strict-reconfig-check=false".to_owned());
+    cluster.restart(stale);
+    let learner = pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    };
+    let added: pb::MemberAddResponse = cluster.call(stale, MEMBER_ADD, &learner).await;
+    let id = added.member.unwrap().id;
+    gofail(&failpoints, "PUT", "/beforeApplyOneConfChange", "sleep(600000)");
+    let _: pb::MemberRemoveResponse = cluster.call(leader, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+
+    let command = format!("member ok-to-stop {id:x} --wait --wait-timeout=20s");
+    let (status, text) = run(cluster.members[stale].as_ref().unwrap(), &command.split(' ').collect::<Vec<_>>());
+    assert!(status == Some(128) && text.contains("there is no member"), "{text}");
 }

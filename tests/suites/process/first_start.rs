@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
+use crate::peer_identity::CAMPAIGN;
 use testkit::certificates::TestCa;
 use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
 use testkit::member::MemberSpec;
@@ -86,6 +87,7 @@ async fn a_member_does_not_confirm_itself_at_the_address_of_another() {
     let flags = flags(0, &spec, "http", &initial, "new");
     configure(&mut spec, dir.path(), 0, &flags, ConfigStyle::Equals);
     let member = spec.spawn();
-    testkit::wait::wait_for_log(&member, "waiting for the other initial members", 1).await;
+    // One poll of its peers can fail by chance. The member polls several times between two campaigns.
+    testkit::wait::wait_for_log(&member, CAMPAIGN, 3).await;
     assert!(spec.data.join("member/unconfirmed").exists());
 }

@@ -17,6 +17,7 @@ mod first_start;
 mod fitness;
 mod host_conditions;
 mod kill;
+mod lagging_follower;
 mod learners;
 mod leases;
 mod lifecycle;

@@ -13,7 +13,10 @@ use crate::repair::{lone_member, stop};
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags, named_spec};
 use testkit::member::MemberSpec;
 use testkit::ports::free_port;
-use testkit::wait::{ensure, until};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
+
+pub const JOIN: &str = "POST /members/join";
+pub const CAMPAIGN: &str = "is starting a new election";
 
 /// Sends HTTP requests to a port, with the headers of a peer.
 #[derive(Clone)]
@@ -52,7 +55,10 @@ impl Caller {
         let head = format!("{route} HTTP/1.0\r\n{}Content-Length: {}\r\n\r\n", self.headers, body.len());
         stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).await.unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_end(&mut bytes))
+            .await
+            .expect(route)
+            .unwrap();
         let head_len = bytes.windows(4).position(|window| window == b"\r\n\r\n").expect(route);
         let body = bytes.split_off(head_len + 4);
         let head = String::from_utf8(bytes).unwrap().to_lowercase();
@@ -150,10 +156,8 @@ async fn a_removed_member_opens_no_stream_and_sends_no_snapshot() {
     caller.assert_refused("POST /raft/parts", &snapshot, "removed member").await;
 }
 
-const JOIN: &str = "POST /members/join";
-
 #[derive(Message)]
-struct JoinRequest {
+pub struct JoinRequest {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, tag = "2")]
@@ -164,7 +168,7 @@ struct JoinRequest {
     has_checked_cluster: bool,
 }
 
-fn trial(name: &str, port: u16) -> JoinRequest {
+pub fn trial(name: &str, port: u16) -> JoinRequest {
     JoinRequest {
         name: name.to_owned(),
         peer_url: format!("http://127.0.0.1:{port}"),
@@ -188,28 +192,61 @@ async fn a_member_without_auto_join_admits_no_applicant() {
 async fn a_copy_of_a_members_flags_does_not_replace_that_member() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("auto-join", "true"), ("auto-join-insecure", "true")]);
-    let leader = cluster.leader().await;
-    let follower = (leader + 1) % 3;
-    let valid = || trial(&format!("m{follower}"), cluster.specs[follower].peer_port);
+    cluster.leader().await;
+    let valid = || trial("m1", cluster.specs[1].peer_port);
+    // The leader can change at any time, so each request goes to all members until one responds as the leader.
+    let ask_leader = async |request: JoinRequest| {
+        let ask_all = async || {
+            let mut responses = Vec::new();
+            for index in 0..3 {
+                let response = Caller::of(&cluster, index).await.send(JOIN, &request.encode_to_vec()).await;
+                responses.push((response.status, String::from_utf8(response.body).unwrap()));
+            }
+            responses.retain(|(_, text)| !text.contains("not the leader"));
+            assert!(responses.len() < 3, "followers respond too: {responses:?}");
+            responses.pop().ok_or("no member leads")
+        };
+        until(ask_all, || cluster.log(0)).await
+    };
     let unchecked = JoinRequest {
         has_checked_cluster: false,
         ..valid()
     };
-    let in_earnest = JoinRequest {
+    let unproven = JoinRequest {
         is_trial: false,
         ..valid()
     };
-    for (index, request, reason) in [
-        (follower, valid(), "not the leader"),
-        (leader, unchecked, "cannot check that this is its cluster"),
-        (leader, in_earnest, "does not reach this process"),
+    for (request, reason) in [
+        (unchecked, "cannot check that this is its cluster"),
+        (unproven, "does not reach this process"),
     ] {
-        let caller = Caller::of(&cluster, index).await;
-        caller.assert_refused(JOIN, &request.encode_to_vec(), reason).await;
+        let (status, text) = ask_leader(request).await;
+        assert!(status == 409 && text.contains(reason), "{status}: {text}");
     }
     // A trial needs no proof, so it must change nothing.
-    let response = Caller::of(&cluster, leader).await.send(JOIN, &valid().encode_to_vec()).await;
-    assert_eq!((response.status, response.body.len()), (200, 0));
+    assert_eq!(ask_leader(valid()).await, (200, String::new()));
+}
+
+#[tokio::test]
+async fn a_report_of_a_failed_startup_needs_a_members_name_and_url() {
+    #[derive(Message)]
+    struct FailedStart {
+        #[prost(string, tag = "1")]
+        name: String,
+        #[prost(string, tag = "2")]
+        peer_url: String,
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = lone_member(dir.path());
+    let (caller, own_port) = (Caller::of(&cluster, 0).await, cluster.specs[0].peer_port);
+    for (name, port, status) in [("default", own_port, 200), ("other", own_port, 409), ("default", free_port(), 409)] {
+        let report = FailedStart {
+            name: name.to_owned(),
+            peer_url: format!("http://127.0.0.1:{port}"),
+        };
+        let response = caller.send("POST /members/failed-start", &report.encode_to_vec()).await;
+        assert_eq!(response.status, status, "{report:?}");
+    }
 }
 
 /// The test sends the messages of the two other initial members.
@@ -257,8 +294,6 @@ async fn a_new_member_holds_raft_messages_until_a_peer_confirms_this_very_proces
     post(confirmation(incarnation)).await;
     wait_while_running(&mut cluster, 0, FOLLOWS, 1).await;
 }
-
-const CAMPAIGN: &str = "is starting a new election";
 
 async fn wait_while_running(cluster: &mut Cluster, index: usize, text: &str, times: usize) {
     let member = cluster.members[index].as_mut().unwrap();

@@ -1,12 +1,12 @@
 //! The requests that need a quorum, and the membership changes that would take it away.
 
-use api::pb::{etcdserverpb as pb, leasepb};
+use api::pb::{etcdserverpb as pb, leasepb, quorate};
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use pb::request_op::Request;
 use prost::Message;
 
-use crate::peer_identity::{Caller, add_request, unstarted};
+use crate::peer_identity::{Caller, JOIN, add_request, trial, unstarted};
 use crate::requests::{GRANT, TXN, send, txn_with_false_compare};
 use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, RANGE};
 use testkit::ports::free_port;
@@ -61,6 +61,16 @@ async fn attempts(cluster: &Cluster, index: usize) -> FuturesUnordered<Attempt> 
         grpc(&client, "/etcdserverpb.Lease/LeaseKeepAlive", renew),
         grpc(&client, "/etcdserverpb.Lease/LeaseTimeToLive", time_to_live),
         grpc(&client, "/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}),
+        grpc(
+            &client,
+            "/quorate.v1.Diagnostics/Quotas",
+            quorate::QuotasRequest { linearizable: true },
+        ),
+        http(
+            &gateway,
+            "POST /v3/maintenance/downgrade",
+            br#"{"action":"VALIDATE","version":"3.6"}"#,
+        ),
         http(&gateway, "POST /v3/kv/range", br#"{"key":"a2V5"}"#),
         http(&gateway, "POST /v3/election/leader", br#"{"name":"ZQ=="}"#),
         http(&gateway, "GET /health", b""),
@@ -70,6 +80,7 @@ async fn attempts(cluster: &Cluster, index: usize) -> FuturesUnordered<Attempt> 
         http(&peer.with("Quorate-Witness", "1 1"), "POST /leases/batch", &LEASE.to_be_bytes()),
         http(&peer, "GET /downgrade/enabled", b""),
         http(&peer, "GET /members/repair", b""),
+        http(&peer, JOIN, &trial("m1", cluster.specs[1].peer_port).encode_to_vec()),
         claims_to_be_current(peer),
     ])
 }
@@ -78,9 +89,9 @@ async fn attempts(cluster: &Cluster, index: usize) -> FuturesUnordered<Attempt> 
 #[tokio::test]
 async fn a_leader_without_followers_confirms_no_read_and_no_lease() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(dir.path(), None);
-    let _: pb::LeaseGrantResponse = cluster.call(0, GRANT, &pb::LeaseGrantRequest { id: LEASE, ttl: 600 }).await;
+    let mut cluster = Cluster::start_with(dir.path(), None, &[("auto-join", "true"), ("auto-join-insecure", "true")]);
     cluster.put(0, "e/1", "the leader of the election e").await;
+    let _: pb::LeaseGrantResponse = cluster.call(0, GRANT, &pb::LeaseGrantRequest { id: LEASE, ttl: 600 }).await;
     let all_succeed = async || {
         let leader = cluster.leader().await;
         let results: Vec<_> = attempts(&cluster, leader).await.collect().await;
@@ -103,6 +114,8 @@ async fn two_voters_of_three_neither_add_a_voter_nor_remove_one_of_themselves() 
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = unstarted(dir.path(), 3);
     (0..2).for_each(|index| cluster.restart(index));
+    // Member 0 must know that member 1 has started, or it gives another reason.
+    cluster.put(1, "key", "value").await;
     cluster.put(0, "key", "value").await;
     let id = cluster.status(0).await.header.unwrap().member_id;
     let added: Result<pb::MemberAddResponse, _> =

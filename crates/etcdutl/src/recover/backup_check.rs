@@ -140,3 +140,50 @@ fn is_ahead(disk: &DynDisk, history: &History, choice: &Choice<'_>, committed: u
     };
     history.tip() > committed && is_in_wal() != Some(true)
 }
+
+#[cfg(test)]
+mod tests {
+    use backup::object::{Link, Meta, Relation, SnapshotObject};
+    use backup::{HistoryName, Moment};
+
+    use super::*;
+
+    #[test]
+    fn only_the_histories_of_this_cluster_and_its_successors_are_compared() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |seconds: i64, cluster: u64, parent: Option<HistoryName>| {
+            let name = HistoryName {
+                begun: Moment { seconds },
+                id: 1,
+            };
+            let snapshot = SnapshotObject::name(Point { index: 1, hash: 1 }, name.begun, 1, 1);
+            let mut files = vec![snapshot, Meta { cluster, recipients: 0 }.to_string()];
+            if let Some(parent) = parent {
+                let link = Link {
+                    parent,
+                    relation: Relation::Restored,
+                    index: 1,
+                    tip: 1,
+                    clock: 1,
+                };
+                files.push(link.to_string());
+            }
+            let path = dir.path().join(name.to_string());
+            std::fs::create_dir(&path).unwrap();
+            for file in files {
+                std::fs::write(path.join(file), "only the name is read").unwrap();
+            }
+            name
+        };
+        let _earlier_with_same_id = create(1, 7, None);
+        let own = create(2, 7, None);
+        let successor = create(3, 8, Some(own));
+        let _unrelated = create(4, 9, None);
+
+        let url = format!("file://{}", dir.path().display());
+        let listed = list(&url, &[], Some(&Bookmark::new(own, 1))).unwrap();
+        let names = |histories: &[History]| histories.iter().map(|history| history.name).collect::<Vec<_>>();
+        assert_eq!(names(&listed.own), [own]);
+        assert_eq!(names(&listed.successors), [successor]);
+    }
+}

@@ -89,3 +89,65 @@ impl Identity<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ::backup::object::{Meta, SnapshotObject};
+    use ::backup::{HistoryName, Moment};
+    use member::cluster::Member;
+
+    use super::*;
+
+    #[test]
+    fn only_a_member_of_the_same_restore_reuses_its_first_revision() {
+        let name = HistoryName {
+            begun: Moment::default(),
+            id: 1,
+        };
+        let cluster = RestoredCluster {
+            member_id: api::MemberId(1),
+            cluster_id: ClusterId(2),
+            members: vec![Member::default(); 3],
+        };
+        let reached = Reached {
+            history: name,
+            index: 9,
+            revision: 5,
+            time: 0,
+        };
+        let first = Identity {
+            cluster: &cluster,
+            reached: &reached,
+            histories: &[],
+        };
+        // Restores after the cluster `earlier` has started at revision 105.
+        let start_after = |earlier: ClusterId, given: Option<i64>| {
+            let mut history = History::of(name, &[]);
+            history.format = 2;
+            history.meta = Some(Meta {
+                cluster: earlier.0,
+                recipients: 0,
+            });
+            history.snapshots.push(SnapshotObject {
+                index: 3,
+                taken: Moment::default(),
+                revision: 105,
+                hash: None,
+                clock: 0,
+                file: String::new(),
+            });
+            let histories = [history];
+            let second = Identity {
+                cluster: &cluster,
+                reached: &reached,
+                histories: &histories,
+            };
+            second.start_revision(100, given, crate::log::nowhere)
+        };
+        let (own, other) = (first.cluster_id(105), first.cluster_id(106));
+        assert_eq!(start_after(own, Some(105)), Ok(105));
+        assert!(start_after(own, None).unwrap_err().text.contains("already restored"));
+        assert!(start_after(other, Some(105)).unwrap_err().text.contains("give a higher one"));
+        assert_eq!(start_after(other, None), Ok(205));
+    }
+}

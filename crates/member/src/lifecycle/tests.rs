@@ -191,46 +191,52 @@ fn donor(id: u64) -> Status {
     }
 }
 
-#[test]
-fn a_voter_stops_only_for_a_copy_that_its_wal_can_continue() {
-    let seen = |snapshot_index| {
-        Event::Observed(Observation {
-            cluster: ClusterId(9),
-            member: MemberId(1),
-            members: donor(2).cluster.unwrap().members,
-            leader: MemberId(2),
-            is_current: true,
-            is_fit: false,
-            snapshot_index,
-            quarantine: Some((Quarantine::new(Evidence::Database, "a page is corrupt"), ROOMY)),
-        })
-    };
+fn corrupt_page() -> Quarantine {
+    Quarantine::new(Evidence::Database, "a page is corrupt")
+}
+
+fn observed_in_quarantine(snapshot_index: u64) -> Event {
+    Event::Observed(Observation {
+        cluster: ClusterId(9),
+        member: MemberId(1),
+        members: donor(2).cluster.unwrap().members,
+        leader: MemberId(2),
+        is_current: true,
+        is_fit: false,
+        snapshot_index,
+        quarantine: Some((corrupt_page(), ROOMY)),
+    })
+}
+
+/// A running voter that has downloaded a copy at Raft index 50.
+fn voter_with_copy(donors: &[(&str, Status)]) -> Lifecycle {
+    let mut lifecycle = starting();
+    lifecycle.step(LATER, Event::Started(None));
+    if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, observed_in_quarantine(0)) {
+        lifecycle.step(LATER, Event::Done(Ok(())));
+    }
+    decide(&mut lifecycle, donors, ROOMY);
     let mut message = raftpb::Message::default();
     message.snapshot.get_or_insert_default().metadata.get_or_insert_default().index = Some(50);
+    let offer = Offer {
+        token: 1,
+        size: 0,
+        message,
+    };
+    lifecycle.step(LATER, Event::Offered(Ok(Box::new(offer))));
+    lifecycle.step(LATER, Event::Room(Ok(1)));
+    lifecycle.step(LATER, Event::Fetched(Ok(bytes::Bytes::new())));
+    lifecycle.step(LATER, Event::Done(Ok(())));
+    lifecycle
+}
+
+#[test]
+fn a_voter_stops_only_for_a_copy_that_its_wal_can_continue() {
     let donors = [("b", donor(2)), ("c", donor(3))];
     for (snapshot_index, expected) in [(50, Action::Stop(End::Restart)), (51, Action::Store(Task::DropCopy))] {
-        let mut lifecycle = starting();
-        lifecycle.step(LATER, Event::Started(None));
-        if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, seen(0)) {
-            lifecycle.step(LATER, Event::Done(Ok(())));
-        }
+        let mut lifecycle = voter_with_copy(&donors);
         decide(&mut lifecycle, &donors, ROOMY);
-        let offer = Offer {
-            token: 1,
-            size: 0,
-            message: message.clone(),
-        };
-        let fetched = Event::Fetched(Ok(bytes::Bytes::new()));
-        for event in [
-            Event::Offered(Ok(Box::new(offer))),
-            Event::Room(Ok(1)),
-            fetched,
-            Event::Done(Ok(())),
-        ] {
-            lifecycle.step(LATER, event);
-        }
-        decide(&mut lifecycle, &donors, ROOMY);
-        assert_eq!(lifecycle.step(LATER, seen(snapshot_index)), expected);
+        assert_eq!(lifecycle.step(LATER, observed_in_quarantine(snapshot_index)), expected);
     }
 }
 

@@ -404,3 +404,59 @@ async fn connections_use_the_configured_local_address() {
     let (_, from) = listener.accept().await.unwrap();
     assert_eq!(Some(from.ip()), local);
 }
+
+/// Serves as member 7 of etcd or an earlier release, with these statuses and otherwise 404. If it `changes_cluster`,
+/// each response has another cluster ID.
+async fn serve_without_status(statuses: [(&'static str, u16); 3], changes_cluster: bool) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let members = super::endpoints::members_json(&[Member {
+        id: 7,
+        peer_urls: vec![url.clone()],
+        ..Member::default()
+    }]);
+    let cluster = Arc::new(AtomicUsize::new(1));
+    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let (status, body) = match statuses.iter().find(|(path, _)| *path == request.uri().path()) {
+            Some((_, 200)) => (200, Bytes::from_static(b"false")),
+            Some((_, status)) => (*status, Bytes::new()),
+            None if request.uri().path() == "/members" => (200, members.clone()),
+            None => (404, Bytes::new()),
+        };
+        let mut response = gateway::response::ok("text/plain", gateway::Body::full(body));
+        *response.status_mut() = StatusCode::from_u16(status).unwrap();
+        let id = cluster.fetch_add(usize::from(changes_cluster), Ordering::Relaxed);
+        response.headers_mut().insert(CLUSTER_ID, HeaderValue::from(id));
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            tokio::spawn(
+                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service.clone()),
+            );
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn an_inferred_status_claims_only_what_the_peer_has_proved() {
+    let infer = async |repair: u16, downgrade: u16, raft: u16, changes_cluster: bool| {
+        let statuses = [("/members/repair", repair), ("/downgrade/enabled", downgrade), ("/raft", raft)];
+        let url = serve_without_status(statuses, changes_cluster).await;
+        peers().status(&url, TIMEOUT).await
+    };
+    for (peer, repair, downgrade, is_current, offers_copy) in [
+        ("etcd", 404, 200, true, false),
+        ("etcd without a quorum", 404, 500, false, false),
+        ("an earlier release", 200, 200, true, true),
+        ("an earlier release in quarantine", 409, 200, false, false),
+    ] {
+        let status = infer(repair, downgrade, 204, false).await.expect(peer);
+        assert_eq!((status.is_current, status.offers_copy), (is_current, offers_copy), "{peer}");
+        assert_eq!((status.member, status.is_verified), (Some(MemberId(7)), false), "{peer}");
+    }
+    let other_member = infer(404, 200, 403, false).await.unwrap();
+    assert_eq!(other_member.member, None);
+    assert!(infer(404, 200, 204, true).await.is_none(), "two clusters respond at the URL");
+}

@@ -142,10 +142,8 @@ fn a_started_member_is_not_bootstrapped_again() {
     assert!(open(&SimDisk::new(), &config).is_ok());
 }
 
-/// A leader's WAL records the commit index late. The entries before its removal may have been acknowledged, but not
-/// those after it.
-#[test]
-fn a_forced_cluster_keeps_the_entries_before_an_uncommitted_removal() {
+/// Forces a new cluster on a WAL whose entries 4 to 7 are unapplied, and returns those too. Entry 6 removes the member.
+fn force_with_own_removal(commit: u64) -> (Result<Opened, OpenError>, [raftpb::Entry; 4]) {
     let disk = SimDisk::new();
     let mut config = config("m1");
     let mut bootstrapped = open(&disk, &config).expect("bootstraps");
@@ -160,7 +158,7 @@ fn a_forced_cluster_keeps_the_entries_before_an_uncommitted_removal() {
     let hard_state = raftpb::HardState {
         term: Some(2),
         vote: Some(bootstrapped.member_id.0),
-        commit: Some(4),
+        commit: Some(commit),
     };
     let batch = wal::WalBatch {
         entries: &entries,
@@ -170,7 +168,21 @@ fn a_forced_cluster_keeps_the_entries_before_an_uncommitted_removal() {
     bootstrapped.wal.sync().expect("syncs");
     drop(bootstrapped);
     (config.force_new_cluster, config.others_given_up) = (true, true);
-    let forced = open(&disk, &config).expect("forces a new cluster");
+    (open(&disk, &config), entries)
+}
+
+#[test]
+fn a_forced_cluster_does_not_undo_a_committed_removal() {
+    let (forced, _) = force_with_own_removal(6);
+    assert!(matches!(forced, Err(OpenError::Removed(_))));
+}
+
+/// A leader's WAL records the commit index late. The entries before its removal may have been acknowledged, but not
+/// those after it.
+#[test]
+fn a_forced_cluster_keeps_the_entries_before_an_uncommitted_removal() {
+    let (forced, entries) = force_with_own_removal(4);
+    let forced = forced.expect("forces a new cluster");
     let kept = &forced.start.entries[3..];
     assert_eq!(kept[..2], entries[..2]);
     let changes = kept[2..].iter().map(|entry| (entry.index(), entry.r#type));

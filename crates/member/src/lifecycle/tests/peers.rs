@@ -2,10 +2,6 @@
 
 use super::*;
 
-fn corrupt_page() -> Quarantine {
-    Quarantine::new(Evidence::Database, "a page is corrupt")
-}
-
 /// Whether the process "a", which has the WAL of `member` and cannot open its database, chooses a donor.
 fn chooses_a_donor(member: u64, responses: &[(&str, Status)]) -> bool {
     let damage = Damage {
@@ -63,32 +59,8 @@ fn a_process_with_the_wal_of_another_member_is_not_repaired() {
 
 #[test]
 fn a_voter_keeps_running_if_another_fails_during_its_download() {
-    let seen = Observation {
-        cluster: ClusterId(9),
-        member: MemberId(1),
-        members: donor(2).cluster.unwrap().members,
-        leader: MemberId(2),
-        is_current: true,
-        is_fit: false,
-        snapshot_index: 0,
-        quarantine: Some((corrupt_page(), ROOMY)),
-    };
-    let mut lifecycle = starting();
-    lifecycle.step(LATER, Event::Started(None));
-    if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, Event::Observed(seen)) {
-        lifecycle.step(LATER, Event::Done(Ok(())));
-    }
     let donors = [("b", donor(2)), ("c", donor(3))];
-    decide(&mut lifecycle, &donors, ROOMY);
-    let offer = Offer {
-        token: 1,
-        size: 0,
-        message: raftpb::Message::default(),
-    };
-    lifecycle.step(LATER, Event::Offered(Ok(Box::new(offer))));
-    lifecycle.step(LATER, Event::Room(Ok(1)));
-    lifecycle.step(LATER, Event::Fetched(Ok(bytes::Bytes::new())));
-    lifecycle.step(LATER, Event::Done(Ok(())));
+    let mut lifecycle = voter_with_copy(&donors);
     assert_eq!(decide(&mut lifecycle, &donors[..1], ROOMY), None);
     assert_eq!(decide(&mut lifecycle, &donors, ROOMY), Some(Action::Observe(Duration::ZERO)));
 }

@@ -315,6 +315,7 @@ fn a_message_from_a_copy_of_this_member_is_rejected() {
         ..Message::default()
     };
     let effects = step(&mut replicator, Input::FromPeer(Box::new(heartbeat)));
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::BadMessage(..))), "{effects:?}");
+    let names_the_copy = |effect: &Effect| matches!(effect, Effect::BadMessage(_, Some(why)) if why.contains("own ID"));
+    assert!(effects.iter().any(names_the_copy), "{effects:?}");
     assert_eq!(replicator.term(), 2);
 }
