@@ -53,20 +53,10 @@ impl<'c> WatchPermissions<'c> {
             return Ok(());
         }
         let (key, range_end) = WatchStream::permission_range(create);
-        let has_token = self.caller.token().is_some();
-        loop {
-            let before = node.auth().changes();
-            let auth_info = node.identify(self.caller).await?;
-            node.auth().check_read(&auth_info, &key, &range_end)?;
-            self.user = Some(WatchUser {
-                password_hash: has_token.then(|| password_hash_of(node, &auth_info.username)),
-                name: auth_info.username,
-            });
-            // After a concurrent change, the token may be for the old password and the saved hash for the new one.
-            if node.auth().changes() == before {
-                return Ok(());
-            }
-        }
+        let caller = self.caller;
+        let authorize = || authorize_watch(node, caller, &key, &range_end);
+        self.user = Some(retry_on_change(|| node.auth().changes(), authorize).await?);
+        Ok(())
     }
 
     /// Cancels the watches that have lost their permission, and removes their events from `ready`. It costs one atomic
@@ -117,9 +107,51 @@ impl<'c> WatchPermissions<'c> {
     }
 }
 
+async fn authorize_watch(node: &Node, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<WatchUser, Status> {
+    let auth_info = node.identify(caller).await?;
+    node.auth().check_read(&auth_info, key, range_end)?;
+    Ok(WatchUser {
+        password_hash: caller.token().map(|_| password_hash_of(node, &auth_info.username)),
+        name: auth_info.username,
+    })
+}
+
+/// Repeats `authorize` until the counter `changes` stays the same during an attempt. After a concurrent change, the
+/// token may be for the old password and the hash for the new one, so that result must not be kept.
+async fn retry_on_change<T, F: Future<Output = Result<T, Status>>>(
+    changes: impl Fn() -> u64,
+    authorize: impl Fn() -> F,
+) -> Result<T, Status> {
+    loop {
+        let before = changes();
+        let user = authorize().await?;
+        if changes() == before {
+            return Ok(user);
+        }
+    }
+}
+
 /// Empty for a user that has no password or does not exist.
 fn password_hash_of(node: &Node, name: &str) -> Bytes {
     node.auth()
         .password_of(name)
         .map_or_else(|_| Bytes::new(), |(password, _)| password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_authorization_during_an_auth_change_is_discarded() {
+        for second in [Ok("current"), Err(Status::from(Error::InvalidAuthToken))] {
+            let changes = std::cell::Cell::new(0_u64);
+            let authorize = || {
+                let is_first = changes.replace(1) == 0;
+                std::future::ready(if is_first { Ok("outdated") } else { second.clone() })
+            };
+            let result = retry_on_change(|| changes.get(), authorize).await;
+            assert_eq!(result, second);
+        }
+    }
 }
