@@ -88,10 +88,16 @@ impl Auth {
         auth
     }
 
-    /// Replaces everything except the tokens with the state loaded from a database.
+    /// Replaces the state with the one loaded from a database. A snapshot skips the entries that would have invalidated
+    /// simple tokens, so a token is kept only if authentication is still enabled and its user has the same password.
     pub(crate) fn replace(&self, stored: schema::StoredAuth) {
         let mut state = self.inner.state.write();
-        *state = State::of(stored, &state);
+        let loaded = State::of(stored, &state);
+        self.inner.tokens.retain_users(|name| match (state.user(name), loaded.user(name)) {
+            (Ok(before), Ok(after)) => loaded.enabled && before.password == after.password,
+            _ => false,
+        });
+        *state = loaded;
         self.publish(&state);
         self.inner.changes.fetch_add(1, Ordering::Release);
     }

@@ -193,6 +193,34 @@ fn a_password_change_or_auth_disable_invalidates_simple_tokens() {
     assert_eq!(authenticate(), Err(Error::AuthNotEnabled.into()));
 }
 
+#[test]
+fn a_snapshot_invalidates_tokens_as_its_entries_would() {
+    let stored = |revision: u64, enabled: bool, name: &'static str, hash: &'static str| schema::StoredAuth {
+        enabled,
+        revision,
+        users: vec![api::pb::authpb::User {
+            name: name.into(),
+            password: hash.into(),
+            ..Default::default()
+        }],
+        roles: Vec::new(),
+    };
+    for (case, snapshot, keeps_simple, keeps_jwt) in [
+        ("same password", stored(5, true, "user", "old"), true, true),
+        ("new password", stored(5, true, "user", "new"), false, false),
+        ("deleted user", stored(5, true, "other", "old"), false, false),
+        ("disabled", stored(5, false, "user", "old"), false, true),
+    ] {
+        let auth = Auth::new(stored(1, true, "user", "old"), Duration::from_secs(300));
+        auth.inner.tokens.assign("abc.8".into(), "user".into(), NOW);
+        let (jwt, changes) = (auth.auth_info("user".into()), auth.changes());
+        auth.replace(snapshot);
+        assert_eq!(auth.user_of_token("abc.8", NOW).is_some(), keeps_simple, "{case}");
+        assert_eq!(auth.check_token(&jwt).is_ok(), keeps_jwt, "{case}");
+        assert!(auth.changes() > changes, "open watches must be checked again");
+    }
+}
+
 /// A naive model of RBAC, which checks every permission of every role for each key.
 #[derive(Debug, Default)]
 struct Reference {

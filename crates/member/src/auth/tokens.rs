@@ -66,7 +66,11 @@ impl SimpleTokens {
     }
 
     pub fn forget_user(&self, user: &str) {
-        self.tokens.write().retain(|_, info| info.user != user);
+        self.retain_users(|other| other != user);
+    }
+
+    pub fn retain_users(&self, keep: impl Fn(&str) -> bool) {
+        self.tokens.write().retain(|_, info| keep(&info.user));
     }
 
     pub fn clear(&self) {
