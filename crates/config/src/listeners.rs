@@ -215,3 +215,30 @@ fn self_signed(
     })?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::Config;
+    use net::tls::TlsFlags;
+
+    #[test]
+    fn tls_restrictions_reach_both_ports() {
+        let config = Config {
+            client_cert_auth: true,
+            peer_client_cert_auth: true,
+            client_cert_allowed_cn: vec!["client".to_owned()],
+            peer_cert_allowed_hostname: vec!["peer".to_owned()],
+            cipher_suites: vec!["suite".to_owned()],
+            tls_min_version: "TLS1.3".to_owned(),
+            ..Config::default()
+        };
+        let (client, peer) = (config.client_tls(), config.peer_tls());
+        assert_eq!(client.allowed_common_names, ["client"]);
+        assert_eq!(peer.allowed_hostnames, ["peer"]);
+        for settings in [client, peer] {
+            assert!(settings.client_cert_auth);
+            assert_eq!(settings.cipher_suites, ["suite"]);
+            assert_eq!(settings.min_version, "TLS1.3");
+        }
+    }
+}

@@ -38,6 +38,13 @@ fn prints_its_version() {
     let member = MemberSpec::new(dir.path()).start();
     let metrics = http(&member.endpoint, "GET /metrics HTTP/1.1").expect("metrics");
     assert!(metrics.contains(&format!("quorate_build_info{{commit=\"{commit}\",version=\"{version}\"}} 1")));
+    // Cargo builds this test and the binary with the same profile.
+    let log = member.log_text();
+    assert_eq!(
+        log.contains("do not use it for production or benchmarks"),
+        cfg!(debug_assertions),
+        "{log}"
+    );
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 /// A spec for the subcommand `name`, with one unreachable endpoint and that of `member`.
-pub fn proxy_spec(dir: &Path, member: &Member, name: &str, arguments: &[&str]) -> MemberSpec {
+fn proxy_spec(dir: &Path, member: &Member, name: &str, arguments: &[&str]) -> MemberSpec {
     let mut spec = MemberSpec::new(dir);
     spec.log = dir.join(format!("{name}.log"));
     let mut all = vec![

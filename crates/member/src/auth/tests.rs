@@ -221,6 +221,61 @@ fn a_snapshot_invalidates_tokens_as_its_entries_would() {
     }
 }
 
+#[test]
+fn a_user_loses_a_revoked_permission_and_a_deleted_role() {
+    let revoke = AuthRequest::AuthRoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
+        role: "role".into(),
+        key: "a".into(),
+        ..Default::default()
+    });
+    let delete = AuthRequest::AuthRoleDelete(pb::AuthRoleDeleteRequest { role: "role".into() });
+    for request in [revoke, delete] {
+        let auth = enabled();
+        let read = || auth.check_read(&auth.auth_info("user".into()), b"a", b"");
+        permit(&auth, "role", Type::Read, b"a", b"");
+        assert_eq!(read(), Ok(()));
+        apply(&auth, request).unwrap();
+        assert_eq!(read(), Err(Error::PermissionDenied));
+    }
+}
+
+#[test]
+fn authentication_always_has_a_root_user_with_the_root_role() {
+    let auth = auth();
+    add_user(&auth, ROOT);
+    assert_eq!(
+        apply(&auth, AuthRequest::AuthEnable(Default::default())),
+        Err(Error::RootRoleNotExist.into())
+    );
+    for request in [
+        AuthRequest::AuthUserDelete(pb::AuthUserDeleteRequest { name: ROOT.into() }),
+        AuthRequest::AuthRoleDelete(pb::AuthRoleDeleteRequest { role: ROOT.into() }),
+        AuthRequest::AuthUserRevokeRole(pb::AuthUserRevokeRoleRequest {
+            name: ROOT.into(),
+            role: ROOT.into(),
+        }),
+    ] {
+        assert_eq!(apply(&enabled(), request), Err(Error::InvalidAuthMgmt.into()));
+    }
+}
+
+#[test]
+fn a_user_without_a_password_gets_no_token() {
+    let auth = enabled();
+    let user = pb::AuthUserAddRequest {
+        name: "alice".into(),
+        options: Some(api::pb::authpb::UserAddOptions { no_password: true }),
+        ..Default::default()
+    };
+    apply(&auth, AuthRequest::AuthUserAdd(user)).unwrap();
+    assert_eq!(auth.password_of("alice").unwrap_err().message, NO_PASSWORD_USER);
+    let login = pb::InternalAuthenticateRequest {
+        name: "alice".into(),
+        ..Default::default()
+    };
+    assert_eq!(apply(&auth, AuthRequest::Authenticate(login)), Err(Error::AuthFailed.into()));
+}
+
 /// A naive model of RBAC, which checks every permission of every role for each key.
 #[derive(Debug, Default)]
 struct Reference {

@@ -283,3 +283,47 @@ fn a_client_needs_a_trusted_certificate_and_its_key() {
         }
     }
 }
+
+/// An RSA public key in DER. It has no private key, because generating a long one takes many seconds.
+struct RsaPublicKey(Vec<u8>);
+
+impl RsaPublicKey {
+    fn with_bits(bits: u16) -> RsaPublicKey {
+        let bytes = bits / 8;
+        // A sequence of two integers: the modulus after a zero byte, and the exponent 65537.
+        let mut der: Vec<u8> = vec![0x30, 0x82];
+        der.extend_from_slice(&(bytes + 10).to_be_bytes());
+        der.extend_from_slice(&[0x02, 0x82]);
+        der.extend_from_slice(&(bytes + 1).to_be_bytes());
+        der.push(0);
+        der.resize(der.len() + usize::from(bytes), 0xff);
+        der.extend_from_slice(&[0x02, 3, 1, 0, 1]);
+        RsaPublicKey(der)
+    }
+}
+
+impl rcgen::PublicKeyData for RsaPublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &rcgen::PKCS_RSA_SHA256
+    }
+}
+
+#[test]
+fn an_rsa_key_needs_2048_to_8192_bits() {
+    use rustls::server::danger::ClientCertVerifier;
+    let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+    for (bits, is_accepted) in [(2040, false), (2048, true), (8192, true), (8200, false)] {
+        let certificate = rcgen::CertificateParams::default()
+            .signed_by(&RsaPublicKey::with_bits(bits), &issuer)
+            .unwrap();
+        let trusted = x509::Authorities::read(certificate.pem().as_bytes()).unwrap();
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+        let verifier = CertVerifier::new(Authorities::Named(Arc::new(trusted)), algorithms, ());
+        let verdict = verifier.verify_client_cert(certificate.der(), &[], rustls::pki_types::UnixTime::now());
+        assert_eq!(verdict.is_ok(), is_accepted, "{bits} bits: {verdict:?}");
+    }
+}

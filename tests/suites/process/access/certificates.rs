@@ -8,6 +8,7 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
+use super::proxy_arguments;
 use crate::tls;
 use testkit::certificates::TestCa;
 use testkit::member::MemberSpec;
@@ -140,15 +141,9 @@ async fn a_member_verifies_the_discovery_service() {
 async fn the_proxy_verifies_the_cluster() {
     assert_verifies_server(async |address, ca, dir| {
         let mut spec = MemberSpec::new(dir);
-        spec.arguments = Some(vec![
-            "grpc-proxy".to_owned(),
-            "start".to_owned(),
-            format!("--listen-addr=127.0.0.1:{}", spec.client_port),
-            format!("--advertise-client-url=127.0.0.1:{}", spec.client_port),
-            format!("--endpoints=https://{address}"),
-            format!("--cacert={}", ca.path("ca.pem")),
-            "--endpoints-auto-sync-interval=10ms".to_owned(),
-        ]);
+        let trusted = format!("--cacert={}", ca.path("ca.pem"));
+        let flags = [trusted.as_str(), "--endpoints-auto-sync-interval=10ms"];
+        spec.arguments = Some(proxy_arguments(spec.client_port, &format!("https://{address}"), &flags));
         let _proxy = spec.spawn();
         std::future::pending().await
     })

@@ -2,16 +2,13 @@
 
 use http2::{Encoded, Metadata};
 
-use super::{BOB, Callers, DENIED, INVALID_TOKEN, NO_USER, start};
+use super::{BOB, Callers, DENIED, INVALID_TOKEN, KEY, NO_USER, start, start_proxy};
 use crate::auth::enable_auth;
-use crate::proxy::proxy_spec;
 use crate::requests::put;
 use crate::tls;
 use testkit::cluster::PUT;
 use testkit::member::MemberSpec;
 use testkit::wait::{ensure, until};
-
-const KEY: &str = r#"{"key":"YTE="}"#;
 
 #[tokio::test]
 async fn a_certificate_names_a_user_only_with_the_flag_and_without_a_gateway() {
@@ -60,7 +57,7 @@ async fn a_delete_returns_values_only_to_a_reader() {
 }
 
 #[tokio::test]
-async fn only_users_list_leases_without_keys() {
+async fn listing_leases_needs_a_user_even_if_they_have_no_keys() {
     let dir = tempfile::tempdir().unwrap();
     let (_member, Callers { anonymous, bob, .. }) = start(MemberSpec::new(dir.path())).await;
     bob.succeed("Lease/LeaseGrant", r#"{"TTL":600}"#).await;
@@ -71,8 +68,8 @@ async fn only_users_list_leases_without_keys() {
 #[tokio::test]
 async fn a_leasing_proxy_serves_a_cached_key_only_to_its_reader() {
     let dir = tempfile::tempdir().unwrap();
-    let member = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]).start();
-    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=owners/"]).start();
+    let member = MemberSpec::new(dir.path()).start();
+    let proxy = start_proxy(dir.path(), &member, &["--experimental-leasing-prefix=owners/"]);
     let client = testkit::requests::connect(&member.endpoint).await.unwrap();
     // The proxy has no user, so it needs authentication to be off. A cached response keeps its old revision.
     let direct = super::Caller {

@@ -9,7 +9,7 @@ use api::pb::etcdserverpb as pb;
 use prost::Message;
 use serde_json::Value;
 
-use super::endpoints::{path_literals, source};
+use super::endpoints::gateway_paths;
 use super::{BOB, Caller, DENIED, NO_USER, grpc_path, start};
 use Access::{Anyone, Permitted, Users};
 use testkit::member::MemberSpec;
@@ -122,14 +122,19 @@ async fn every_grpc_method_follows_its_rule() {
         grpc_path: format!("/{}/{}", entry.service, entry.name),
         http_path: None,
     });
-    check(routes.collect()).await;
+    let routes: Vec<Route> = routes.collect();
+    for (method, ..) in RULES {
+        assert!(
+            routes.iter().any(|route| route.grpc_path == grpc_path(method)),
+            "{method} is not a method"
+        );
+    }
+    check(routes).await;
 }
 
 #[tokio::test]
 async fn every_gateway_route_follows_its_rule() {
-    let source = source("gateway/src/gateway.rs");
-    let (_, table) = source.split_once("const PATHS").expect("the gateway's table");
-    let paths = path_literals(table.split_once("];").expect("the end of the table").0);
+    let paths = gateway_paths();
     assert!(paths.len() > 100, "{paths:?}");
     for prefix in ["/v3/", "/v3beta/"] {
         let routes = paths.chunks(2).map(|pair| Route {

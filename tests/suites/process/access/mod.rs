@@ -8,6 +8,8 @@ mod methods;
 mod revocations;
 mod tools;
 
+use std::path::Path;
+
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
 use compat::protojson;
@@ -25,6 +27,8 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const DENIED: &str = "etcdserver: permission denied";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
+/// The key `a1`.
+const KEY: &str = r#"{"key":"YTE="}"#;
 const BOB: &str = r#"{"name":"bob","password":"pw"}"#;
 /// Lets bob read and write the prefix `a`.
 const BOB_AS_WRITER: &str = r#"{"user":"bob","role":"writer"}"#;
@@ -126,4 +130,25 @@ async fn start(spec: MemberSpec) -> (Member, Callers) {
     let member = spec.with(&["--bcrypt-cost=4"]).start();
     let client = connect(&member.endpoint).await.expect("a connection");
     (member, Callers::enable_auth(client).await)
+}
+
+/// Starts a gRPC proxy for one member.
+fn start_proxy(dir: &Path, member: &Member, flags: &[&str]) -> Member {
+    let mut spec = MemberSpec::new(dir);
+    spec.log = dir.join("proxy.log");
+    spec.arguments = Some(proxy_arguments(spec.client_port, &member.endpoint, flags));
+    spec.start()
+}
+
+fn proxy_arguments(port: u16, endpoint: &str, flags: &[&str]) -> Vec<String> {
+    let mut arguments = vec![
+        "grpc-proxy".to_owned(),
+        "start".to_owned(),
+        format!("--listen-addr=127.0.0.1:{port}"),
+        // `/proxy/health` connects to this address, whose default is a fixed port.
+        format!("--advertise-client-url=127.0.0.1:{port}"),
+        format!("--endpoints={endpoint}"),
+    ];
+    arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    arguments
 }
