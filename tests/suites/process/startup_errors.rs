@@ -46,7 +46,7 @@ fn without_help(text: String) -> String {
 }
 
 fn start(step: &Value, directory: &Path) -> Outcome {
-    let binary = env!("CARGO_BIN_EXE_etcd");
+    let binary = env!("CARGO_BIN_EXE_etcd-failpoints");
     let mut command = Command::new(binary);
     command
         .env_clear()

@@ -15,9 +15,11 @@ use crate::network::{address, namespace};
 use crate::ports::free_port;
 use crate::requests::is_healthy;
 
-/// The path of the `etcd` binary. Cargo provides it only to the tests of its package, `crates/server`.
+/// The path of the server with failpoints. Cargo provides it only to the tests of its package, `crates/server`.
 pub fn etcd_binary() -> PathBuf {
-    std::env::var_os("CARGO_BIN_EXE_etcd").expect("run this test through cargo").into()
+    // A shell would drop the variable of this binary itself, because its name has a hyphen.
+    let etcd = std::env::var_os("CARGO_BIN_EXE_etcd").expect("run this test through cargo");
+    PathBuf::from(etcd).with_file_name("etcd-failpoints")
 }
 
 /// A running member, killed on drop.
