@@ -43,7 +43,11 @@ pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyh
         Kind::Defragment => {
             site.retry("a defragmentation", || site.etcdctl_at([any_member(&mut rng)], "defrag").map(drop))
         }
-        Kind::MoveLeader => site.retry("a leadership transfer", || move_leader(site, any_member(&mut rng))),
+        Kind::MoveLeader => site.retry("a leadership transfer", || {
+            let leader = site.leader();
+            let followers = Vec::from_iter(site.roster().into_iter().filter(|host| Some(*host) != leader));
+            move_leader(site, rng.pick(&followers))
+        }),
         Kind::ChangeUsers => change_users(site, step.seed),
         Kind::Restore => rehearse_restore(site, history),
         Kind::RotateCertificates => lock(&site.pki).renew_all(rng.pick(&[Port::Client, Port::Peer])),
@@ -55,7 +59,9 @@ pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyh
             } else {
                 Release::Previous
             };
-            let back_at = window_end.min(site.now() + Duration::from_secs(rng.between(10, 60)));
+            // A required swap can begin after the window's end.
+            let latest = window_end.max(site.now() + Duration::from_secs(10));
+            let back_at = latest.min(site.now() + Duration::from_secs(rng.between(10, 60)));
             swap(site, any_member(&mut rng), release, back_at, &span)
         }
         fault => unreachable!("{fault:?} is no procedure"),

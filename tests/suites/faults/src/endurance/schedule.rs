@@ -58,7 +58,7 @@ const CALM_PERIOD: u64 = 4;
 /// each of those comes with a second fault that hits the repair or the join.
 const HEALING_WINDOW: u64 = 2;
 const HEALING_INTERVAL: Duration = Duration::from_secs(15);
-/// The procedures that those two windows choose from. They restart no member.
+/// The procedures that those two windows choose from, apart from the required ones. They restart no member.
 const CALM_KINDS: [Kind; 5] = [
     Kind::Compact,
     Kind::Defragment,
@@ -246,12 +246,7 @@ pub fn plan(seed: u64, window: u64, length: Duration, kinds: &[Kind]) -> Vec<Ste
 
 /// Marks an early step of this kind as required, or adds one.
 fn require(kind: Kind, steps: &mut Vec<Step>, length: Duration, rng: &mut SimRng) {
-    // A member whose disk was full is no target for corruption until it restarts, so later there may be none.
-    let latest = if kind == Kind::CorruptDatabase {
-        length / 20
-    } else {
-        length * 2 / 3
-    };
+    let latest = length / 2;
     if let Some(step) = steps.iter_mut().find(|step| step.kind == kind && step.at <= latest) {
         step.is_required = true;
         return;

@@ -19,7 +19,7 @@ use super::journal::Time;
 use super::liveness::{self, Pause};
 use super::procedures::{self, compact, rehearse_restore};
 use super::progress::Progress;
-use super::schedule::Step;
+use super::schedule::{Aim, Kind, Step};
 use super::site::Site;
 use crate::history::{History, has_leases};
 use crate::kv_clients::KvClients;
@@ -206,6 +206,11 @@ fn run_step(site: &Site, history: &History, mut step: Step, window: Range<Time>)
         site.check_deadline("a target for this required step")?;
         site.sleep(Duration::from_millis(300));
         step.seed = step.seed.wrapping_add(1);
+        step.aim = Aim::Any;
+        // A member whose disk was full is no target for corruption until it restarts.
+        if step.kind == Kind::CorruptDatabase && site.roster().into_iter().all(|host| site.host(host).was_full) {
+            Injection::aim(site, Step { kind: Kind::Term, ..step }, window.end).run()?;
+        }
     }
 }
 
