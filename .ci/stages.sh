@@ -110,14 +110,14 @@ stage etcd37 default build "etcd 3.7" "" "" "go"
 stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
 # With --workspace, these reuse the crates of `cargo run`. With --package, they would select other features.
+# This precedes test-build, so that it replaces no binary while a Rust test runs.
 stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "" "" "$rust protoc"
 stage_tools() {
   mkdir -p "$tool"
   cargo build --locked --bin=etcd
   cp target/debug/etcd "$tool/etcd-development"
   cargo build --locked --workspace --exclude=xtask --bins --features=etcd/gofail
-  cp target/debug/{sim,fuzz,faults,production,embedded} "$tool/"
-  cp target/debug/etcd "$tool/etcd-failpoints"
+  cp target/debug/{sim,fuzz,faults,production,embedded,etcd-failpoints} "$tool/"
   cp target/debug/interop "$tool/rust-client"
 }
 
@@ -482,10 +482,16 @@ stage_kubernetes_build() { CGO_ENABLED=0 go -C tests/suites/kubernetes build too
 stage kubernetes-vet release spare "go vet of the API server's story" "kubernetes-build" "" "go"
 stage_kubernetes_vet() { CGO_ENABLED=0 go -C tests/suites/kubernetes vet ./...; }
 
-stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries kubernetes-build" "" "go openssl"
+stage kubernetes-tests release build "the programs of the stage kubernetes" "kubernetes-build" "" "go"
+stage_kubernetes_tests() { tests/suites/kubernetes/run --build "$cache/kubernetes"; }
+
+stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries kubernetes-tests" "" "go openssl"
 stage_kubernetes() { tests/suites/kubernetes/run "$bin" "$cache/kubernetes"; }
 
-stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools" "" "go python3"
+stage robustness-build release build "etcd's robustness suite, from its Go module" "" "" "go python3"
+stage_robustness_build() { tests/suites/robustness/run --build "$work/failpoints" "$cache/robustness"; }
+
+stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools robustness-build" "" "go python3"
 stage_robustness() {
   mkdir "$work/failpoints"
   cp "$tool/etcd-failpoints" "$work/failpoints/etcd"
