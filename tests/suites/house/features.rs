@@ -60,3 +60,15 @@ fn no_test_is_in_a_target_whose_tests_are_off() {
         );
     }
 }
+
+#[test]
+fn no_crate_has_debug_assertions_that_its_profile_turns_off() {
+    let manifest: toml::Table = toml::from_str(&read("Cargo.toml")).expect("a manifest");
+    for (name, settings) in manifest["profile"]["dev"]["package"].as_table().expect("a table") {
+        let dir = root().join("crates").join(name);
+        assert!(
+            !(dir.exists() && settings.get("debug-assertions").is_some() && rust_source(dir).contains("debug_assert")),
+            "{name}: remove its `debug-assertions = false` from Cargo.toml"
+        );
+    }
+}
