@@ -15,6 +15,8 @@ mod connection;
 mod deprecated;
 mod endpoint;
 pub mod http1;
+#[doc(hidden)]
+pub mod internal;
 pub mod net;
 pub mod srv;
 mod stream;

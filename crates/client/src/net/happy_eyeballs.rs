@@ -4,8 +4,11 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
+
+use super::keep_alive::enable_keep_alive;
 
 /// The RFC's recommended connection attempt delay.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -53,6 +56,7 @@ async fn attempt(address: SocketAddr, local: Option<IpAddr>) -> io::Result<TcpSt
         socket.bind((local, 0).into())?;
     }
     socket.set_nodelay(true)?;
+    enable_keep_alive(&SockRef::from(&socket))?;
     socket.connect(address).await
 }
 
@@ -66,6 +70,15 @@ mod tests {
             ["[::1]:1", "[::1]:2", "[::1]:3", "127.0.0.1:4"].map(|text| text.parse().unwrap());
         alternate_families(&mut addresses);
         assert_eq!(addresses.map(|address| address.port()), [1, 4, 2, 3]);
+    }
+
+    #[tokio::test]
+    async fn an_idle_connection_probes_the_other_host() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = connect(vec![listener.local_addr().unwrap()], None).await.unwrap();
+        let socket = SockRef::from(&stream);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 30);
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@
 
 mod dns;
 mod happy_eyeballs;
+pub(crate) mod keep_alive;
 mod no_proxy;
 pub(crate) mod proxy;
 

@@ -11,18 +11,13 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use compat::url::{Url, split_host_port};
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 /// The kernel caps this at `net.core.somaxconn`.
 const BACKLOG: i32 = i32::MAX;
-/// TCP keepalive: 30 s idle, then 9 probes at 15 s intervals. etcd sets the idle time, and the rest are Go's defaults.
-const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(30);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-const KEEP_ALIVE_PROBES: u32 = 9;
 
 /// A listening socket that is not yet registered with a runtime.
 pub struct Listener(Kind, Returned);
@@ -201,8 +196,7 @@ fn bind(address: SocketAddr, only_v6: bool, reuse_port: bool) -> io::Result<TcpL
     socket.bind(&address.into())?;
     // Accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)), which saves system calls per connection.
     socket.set_tcp_nodelay(true)?;
-    let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE_IDLE);
-    socket.set_tcp_keepalive(&keep_alive.with_interval(KEEP_ALIVE_INTERVAL).with_retries(KEEP_ALIVE_PROBES))?;
+    client::internal::enable_keep_alive(&socket)?;
     socket.set_nonblocking(true)?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
@@ -316,9 +310,9 @@ mod tests {
         };
         let socket = SockRef::from(&socket);
         assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEP_ALIVE_IDLE);
-        assert_eq!(socket.tcp_keepalive_interval().unwrap(), KEEP_ALIVE_INTERVAL);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), KEEP_ALIVE_PROBES);
+        assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 30);
+        assert_eq!(socket.tcp_keepalive_interval().unwrap().as_secs(), 15);
+        assert_eq!(socket.tcp_keepalive_retries().unwrap(), 9);
     }
 
     #[test]
