@@ -240,7 +240,7 @@ fn a_second_process_waits_for_the_database_lock() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = MemberSpec::new(dir.path()).start();
     let second = MemberSpec::new(dir.path()).spawn();
-    let holder = format!("process {} (etcd)", first.pid());
+    let holder = format!("process {} (etcd-failpoints)", first.pid());
     let started = Instant::now();
     while !second.log_text().contains(&holder) {
         assert!(started.elapsed() < Duration::from_secs(60), "{}", second.log_text());
