@@ -44,8 +44,8 @@ pub fn run(site: &Site, history: &History, step: Step, window_end: Time) -> anyh
             site.retry("a defragmentation", || site.etcdctl_at([any_member(&mut rng)], "defrag").map(drop))
         }
         Kind::MoveLeader => site.retry("a leadership transfer", || {
-            let leader = site.leader();
-            let followers = Vec::from_iter(site.roster().into_iter().filter(|host| Some(*host) != leader));
+            let leader = site.leader().context("no leader")?;
+            let followers = Vec::from_iter(site.roster().into_iter().filter(|host| *host != leader));
             move_leader(site, rng.pick(&followers))
         }),
         Kind::ChangeUsers => change_users(site, step.seed),
