@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(crate) mod failed_start;
 pub(crate) mod healing;
 pub(crate) mod identity;
+mod long_call;
 pub(crate) mod relay;
 pub(crate) mod renewals;
 pub(crate) mod secret;

@@ -67,7 +67,9 @@ impl Process {
                 Event::Done(self.compare_hashes(cluster, &donor, &witnesses).await)
             }
             Action::RequestCopy { cluster, member, donor } => {
-                let body = self.post(&donor, cluster, REPAIR_PATH, about(member), SCAN_TIMEOUT).await;
+                let request = about(member);
+                let call = self.peers.post_healing(&donor, cluster, REPAIR_PATH, &request, SCAN_TIMEOUT);
+                let body = self.peers.while_responding(&donor, call).await.map_err(|error| error.to_string());
                 let offer = body.and_then(|body| healing::Offer::decode(body).map_err(|error| error.to_string()));
                 Event::Offered(
                     offer.map(|healing::Offer { token, size, message }| Box::new(Offer { token, size, message })),
@@ -166,14 +168,18 @@ impl Process {
 
     async fn compare_hashes(&self, cluster: ClusterId, donor: &str, witnesses: &[String]) -> Result<(), String> {
         let unanswered = |_| format!("{donor} does not give its hash; check its log");
-        let own = self.peers.hash_kv(donor, cluster, 0, SCAN_TIMEOUT).await.map_err(unanswered)?;
+        let hash = |url, revision| {
+            self.peers
+                .while_responding(url, self.peers.hash_kv(url, cluster, revision, SCAN_TIMEOUT))
+        };
+        let own = hash(donor, 0).await.map_err(unanswered)?;
         for witness in witnesses {
             // After this read index, the witness has the donor's revision.
             self.peers.status(witness, self.prepared.config.request_timeout()).await;
             // For the revision of its last compaction, a member gives the hash from before that compaction. An idle
             // cluster stays at that revision, and so the witness's current hash is the one to compare.
             for revision in [own.hash_revision, 0] {
-                match self.peers.hash_kv(witness, cluster, revision, SCAN_TIMEOUT).await {
+                match hash(witness, revision).await {
                     Ok(other) if other.compact_revision != own.compact_revision => {}
                     Ok(other) if other.hash == own.hash => return Ok(()),
                     _ => break,
