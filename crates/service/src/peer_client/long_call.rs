@@ -7,18 +7,21 @@ use net::fetch::{Call, CallError};
 
 use super::calls::Peers;
 
+/// The transport responds there from memory. `/version` reads the database, and so waits for a busy disk.
+const PROBE_PATH: &str = "/raft/probing";
 /// The pause before a probe, and its timeout.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_MISSED_PROBES: u32 = 3;
 
 impl Peers {
     /// Awaits `call` for as long as the member at `url` responds to a request that needs neither its disk nor a quorum.
+    /// Any HTTP status counts.
     pub(crate) async fn while_responding<T>(
         &self,
         url: &str,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let responds = || async move { self.request(url, &Call::get("/version"), PROBE_INTERVAL).await.is_ok() };
+        let responds = || async move { self.request(url, &Call::get(PROBE_PATH), PROBE_INTERVAL).await.is_ok() };
         tokio::select! {
             result = call => result,
             () = await_silence(responds) => Err(CallError::Connection(format!("{url} has stopped responding"))),

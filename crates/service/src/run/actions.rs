@@ -67,9 +67,7 @@ impl Process {
                 Event::Done(self.compare_hashes(cluster, &donor, &witnesses).await)
             }
             Action::RequestCopy { cluster, member, donor } => {
-                let request = about(member);
-                let call = self.peers.post_healing(&donor, cluster, REPAIR_PATH, &request, SCAN_TIMEOUT);
-                let body = self.peers.while_responding(&donor, call).await.map_err(|error| error.to_string());
+                let body = self.post(&donor, cluster, REPAIR_PATH, about(member), SCAN_TIMEOUT).await;
                 let offer = body.and_then(|body| healing::Offer::decode(body).map_err(|error| error.to_string()));
                 Event::Offered(
                     offer.map(|healing::Offer { token, size, message }| Box::new(Offer { token, size, message })),
@@ -215,8 +213,8 @@ impl Process {
         request: MemberRequest,
         timeout: Duration,
     ) -> Result<bytes::Bytes, String> {
-        let response = self.peers.post_healing(url, cluster, path, &request, timeout).await;
-        response.map_err(|error| error.to_string())
+        let call = self.peers.post_healing(url, cluster, path, &request, timeout);
+        self.peers.while_responding(url, call).await.map_err(|error| error.to_string())
     }
 }
 
