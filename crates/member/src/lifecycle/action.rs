@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
+use mvcc::HashKv;
 
 use super::Status;
 use crate::bootstrap::repair::Identity;
@@ -38,12 +39,8 @@ pub enum Action {
     Ask { cluster: ExistingCluster, is_trial: bool },
     /// Ask the leader at this peer URL to promote this learner: `Done`.
     AskForPromotion(String),
-    /// Check that one of the witnesses has the donor's hash: `Done`.
-    CompareHashes {
-        cluster: ClusterId,
-        donor: String,
-        witnesses: Vec<String>,
-    },
+    /// Ask the member at this peer URL for the hash of its keys at a revision, or at its current one for 0: `Hashed`.
+    Hash { cluster: ClusterId, url: String, revision: i64 },
     /// Ask for a verified copy of the database: `Offered`.
     RequestCopy {
         cluster: ClusterId,
@@ -143,6 +140,8 @@ pub enum Event {
     Surveyed(Survey),
     /// The membership, which is empty after a trial.
     Admitted(Result<Vec<Member>, String>),
+    /// `None` if the member does not give it.
+    Hashed(Option<HashKv>),
     Offered(Result<Box<Offer>, String>),
     Fetched(Result<Bytes, String>),
     /// The free space beside the database.

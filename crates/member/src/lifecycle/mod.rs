@@ -7,6 +7,7 @@
 //! [`State`] is the result as everything else sees it, and [`policy`] says what each state means for a call.
 
 mod action;
+mod checkpoint;
 mod identity;
 mod join;
 mod machine;
@@ -17,6 +18,7 @@ mod status;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 pub use action::{
     Action, Damage, End, Entry, Event, Level, Local, Note, Observation, Offer, Part, Response, Survey, Task,

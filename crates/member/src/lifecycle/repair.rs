@@ -12,6 +12,7 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 
 use super::machine::{POLL_INTERVAL, Pending};
+use super::witness::{Comparison, Outcome};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Observation, Part, Phase, Response, Survey, Task};
 use crate::bootstrap::repair::Identity;
 use crate::cluster::Member;
@@ -25,8 +26,8 @@ const PART_TIME: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DOUBLINGS: u32 = 9;
 
-const WAITING: &str = "waiting to repair this member";
-const BLOCKED: &str = "this member cannot repair itself";
+pub(super) const WAITING: &str = "waiting to repair this member";
+pub(super) const BLOCKED: &str = "this member cannot repair itself";
 
 /// The free space that a copy of a database needs: also for its checksums, and for the writes that arrive meanwhile.
 pub(super) fn room_for(database_bytes: u64) -> u64 {
@@ -70,6 +71,7 @@ pub(super) struct Repair {
     /// How many members offered a copy at the last survey.
     donors: u32,
     donor: Option<String>,
+    comparison: Option<Comparison>,
     download: Option<Download>,
 }
 
@@ -190,6 +192,7 @@ impl Lifecycle {
             patient_until: self.now + patience,
             donors: 0,
             donor: None,
+            comparison: None,
             download: None,
         });
         let action = repair.survey(Duration::ZERO);
@@ -204,10 +207,14 @@ impl Lifecycle {
     pub(super) fn continue_repair(&mut self, mut repair: Box<Repair>, event: Event) -> Action {
         match (repair.stage, event) {
             (Stage::ChooseDonor | Stage::CheckQuorum, Event::Surveyed(survey)) => self.surveyed(repair, &survey),
-            (Stage::Compare, Event::Done(Ok(()))) => {
-                let action = repair.request();
-                self.proceed(repair, Stage::Request, action)
-            }
+            (Stage::Compare, event) => match repair.comparison.as_mut().expect("a comparison was begun").step(event) {
+                Outcome::Continue(action) => self.proceed(repair, Stage::Compare, action),
+                Outcome::Confirmed => {
+                    let action = repair.request();
+                    self.proceed(repair, Stage::Request, action)
+                }
+                Outcome::Unconfirmed(reason) => self.fail_repair(repair, reason),
+            },
             (Stage::Request, Event::Offered(Ok(offer))) => {
                 repair.download = Some(Download {
                     token: offer.token,
@@ -391,11 +398,8 @@ impl Lifecycle {
             let action = repair.request();
             return self.proceed(repair, Stage::Request, action);
         }
-        let action = Action::CompareHashes {
-            cluster: repair.cluster,
-            donor: donor.url.clone(),
-            witnesses,
-        };
+        let (comparison, action) = Comparison::begin(repair.cluster, donor.url.clone(), witnesses);
+        repair.comparison = Some(comparison);
         self.proceed(repair, Stage::Compare, action)
     }
 
@@ -440,7 +444,7 @@ impl Lifecycle {
         }
     }
 
-    fn back_off(&mut self) {
+    pub(super) fn back_off(&mut self) {
         self.retry_at = self.now + RETRY_DELAY * (1 << self.failures.min(MAX_RETRY_DOUBLINGS));
         self.failures += 1;
     }
@@ -475,38 +479,5 @@ impl Lifecycle {
             }
         }
         self.start(Entry::Stored)
-    }
-
-    /// A running member needs its WAL only for its next start. A disk snapshot in a new segment makes the damaged part
-    /// obsolete, so the member keeps its ID and its vote.
-    fn begin_checkpoint(&mut self, seen: &Observation, local: Local) -> Action {
-        if !self.settings.repairs {
-            self.wait(Level::Error, BLOCKED, Obstacle::GateIsOff.to_string());
-        } else if !local.has_wal || !local.has_wal_room {
-            let reason =
-                "its WAL is missing, or its disk has no room for another segment; make room, or replace the member";
-            self.wait(Level::Error, BLOCKED, reason.to_owned());
-        } else if !seen.is_current {
-            let reason = "it applies no entries, so it cannot take a snapshot; if the others have a quorum, replace it";
-            self.wait(Level::Warning, WAITING, reason.to_owned());
-        } else {
-            return self.ask(Pending::Checkpoint, Action::Checkpoint);
-        }
-        self.observe_in_quarantine()
-    }
-
-    pub(super) fn checkpointed(&mut self, result: Result<(), String>) -> Action {
-        match result {
-            Ok(()) => {
-                self.failures = 0;
-                self.stop_waiting();
-                self.note(Level::Warning, "repaired this member's WAL with a disk snapshot", []);
-            }
-            Err(error) => {
-                self.back_off();
-                self.wait(Level::Warning, WAITING, format!("a disk snapshot has failed: {error}"));
-            }
-        }
-        self.observe(POLL_INTERVAL)
     }
 }

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use member::bootstrap::ExistingCluster;
 use member::fitness::Verdict;
 use member::internal::lifecycle::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
+use mvcc::HashKv;
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -63,9 +64,7 @@ impl Process {
                 );
                 Event::Done(asked.await.map(drop))
             }
-            Action::CompareHashes { cluster, donor, witnesses } => {
-                Event::Done(self.compare_hashes(cluster, &donor, &witnesses).await)
-            }
+            Action::Hash { cluster, url, revision } => Event::Hashed(self.hash(cluster, &url, revision).await),
             Action::RequestCopy { cluster, member, donor } => {
                 let body = self.post(&donor, cluster, REPAIR_PATH, about(member), SCAN_TIMEOUT).await;
                 let offer = body.and_then(|body| healing::Offer::decode(body).map_err(|error| error.to_string()));
@@ -164,30 +163,14 @@ impl Process {
         members_from_json(&members).map_err(|error| error.to_string())
     }
 
-    async fn compare_hashes(&self, cluster: ClusterId, donor: &str, witnesses: &[String]) -> Result<(), String> {
-        let unanswered = |_| format!("{donor} does not give its hash; check its log");
-        let hash = |url, revision| {
-            self.peers
-                .while_responding(url, self.peers.hash_kv(url, cluster, revision, SCAN_TIMEOUT))
-        };
-        let own = hash(donor, 0).await.map_err(unanswered)?;
-        for witness in witnesses {
-            // After this read index, the witness has the donor's revision.
-            self.peers.status(witness, self.prepared.config.request_timeout()).await;
-            // For the revision of its last compaction, a member gives the hash from before that compaction. An idle
-            // cluster stays at that revision, and so the witness's current hash is the one to compare.
-            for revision in [own.hash_revision, 0] {
-                match hash(witness, revision).await {
-                    Ok(other) if other.compact_revision != own.compact_revision => {}
-                    Ok(other) if other.hash == own.hash => return Ok(()),
-                    _ => break,
-                }
-            }
-        }
-        Err(format!(
-            "no other voter confirms the hash of {donor}; if this lasts, run etcdctl endpoint hashkv --cluster, and \
-             replace this member once you know which data is correct"
-        ))
+    async fn hash(&self, cluster: ClusterId, url: &str, revision: i64) -> Option<HashKv> {
+        let call = self.peers.hash_kv(url, cluster, revision, SCAN_TIMEOUT);
+        let remote = self.peers.while_responding(url, call).await.ok()?;
+        Some(HashKv {
+            hash: remote.hash,
+            compact_revision: remote.compact_revision,
+            revision: remote.hash_revision,
+        })
     }
 
     async fn fetch(&self, part: Part) -> Result<bytes::Bytes, String> {

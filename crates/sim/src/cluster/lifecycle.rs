@@ -1,26 +1,25 @@
 //! Drives `member::internal::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
 //! fall between two of them.
 
+mod donors;
+
 use std::time::Duration;
 
-use api::pb::raftpb::Message;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{self, ExistingCluster, FirstContact, OpenError, Unconfirmed, repair};
 use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
 use member::internal::lifecycle::{
-    Action, End, Entry, Event, Lifecycle, Observation, Offer, Part, Phase, Response, Settings, Status, Storage, Survey,
-    Task, token_hash,
+    Action, End, Entry, Event, Lifecycle, Observation, Phase, Response, Settings, Status, Storage, Survey, Task,
+    token_hash,
 };
 use member::join::{Admissions, Admit};
 use member::propose::Body;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;
-use member::snapshot::Outgoing;
 use world::Disk;
 use world::recovery::uncounted;
 
-use super::damage::flip_value;
 use super::disks::copy;
 use super::events;
 use super::host::{peer_url, unix_ms};
@@ -93,6 +92,7 @@ impl Cluster {
             return;
         }
         let is_survey = matches!(action, Action::Survey { .. });
+        let is_hash = matches!(action, Action::Hash { .. });
         let event = match self.result_of(host, action) {
             Ok(Some(event)) if is_running(self) => event,
             Ok(_) => return,
@@ -104,6 +104,9 @@ impl Cluster {
         lifecycle.take_notes();
         if let Some(running) = &self.hosts[host].incarnation {
             running.parts.progress.hold_snapshots(holds_snapshots);
+        }
+        if is_hash && matches!(next, Action::RequestCopy { .. }) {
+            self.reach("a second voter confirmed a donor");
         }
         self.check_decision(host, &next, is_survey);
         let wait = match &next {
@@ -127,7 +130,7 @@ impl Cluster {
             self.process(host).loan.as_ref().map_or(0, |it| it.0.len()),
         );
         let violation = match next {
-            Action::RequestCopy { .. } | Action::CompareHashes { .. } if follows_survey && !has_quorum => {
+            Action::RequestCopy { .. } | Action::Hash { revision: 0, .. } if follows_survey && !has_quorum => {
                 "is repaired, although no quorum runs without it"
             }
             Action::RequestCopy { .. } if self.hosts[host].incarnation.is_none() && self.diagnose(host).is_none() => {
@@ -190,17 +193,7 @@ impl Cluster {
                 }
                 Event::Done(Ok(()))
             }
-            Action::CompareHashes { donor, witnesses, .. } => {
-                let is_right =
-                    |url: &String| self.reachable_at(host, url).is_some_and(|peer| !self.has_wrong_data(peer));
-                let agrees = is_right(&donor) && witnesses.iter().any(is_right);
-                self.reach(if agrees {
-                    "a second voter confirmed a donor"
-                } else {
-                    "no second voter confirmed a donor"
-                });
-                Event::Done(if agrees { Ok(()) } else { unreachable() })
-            }
+            Action::Hash { url, revision, .. } => Event::Hashed(self.hash_at(host, &url, revision)),
             Action::RequestCopy { donor, .. } => Event::Offered(self.offer(host, &donor).map(Box::new)),
             Action::Fetch(part) => Event::Fetched(self.fetch(host, &part)),
             Action::Checkpoint => return self.checkpoint(host),
@@ -422,47 +415,6 @@ impl Cluster {
         };
         self.with_member(leader, None, |leader, out| leader.change_members(&change, out));
         unreachable()
-    }
-
-    fn offer(&mut self, host: usize, url: &str) -> Result<Offer, String> {
-        let Some(donor) = self.reachable_at(host, url).filter(|peer| self.is_current(*peer)) else {
-            return unreachable();
-        };
-        let (mut message, mut bytes, number) = (Message::default(), Vec::new(), self.member_at(donor).number);
-        self.with_member(donor, None, |donor, _| {
-            donor.parts.committer.commit().map_err(stop)?;
-            let image = Outgoing::take(&donor.parts.backend).map_err(stop)?;
-            message.context = Some(image.verify().map_err(stop)?);
-            bytes.resize(image.image_size() as usize, 0);
-            image.read_image(0, &mut bytes).map_err(stop)?;
-            message.snapshot = Some(image.snapshot().clone());
-            Ok(())
-        });
-        if message.snapshot.is_none() {
-            return unreachable();
-        }
-        let is_damaged = self.faults_ended_at.is_none() && self.rng.one_in(6);
-        if is_damaged {
-            flip_value(&mut bytes);
-        }
-        if self.has_bug(InjectedBug::DamagedCopyAccepted) {
-            message.context = None;
-        }
-        let (token, size, process) = (self.now, bytes.len() as u64, self.process(host));
-        (process.loan, process.is_copy_damaged) = (Some((bytes, donor, number)), is_damaged);
-        Ok(Offer { token, size, message })
-    }
-
-    fn fetch(&mut self, host: usize, part: &Part) -> Result<bytes::Bytes, String> {
-        let process = self.hosts[host].process.as_ref().expect("the process runs");
-        let (bytes, donor, number) = process.loan.as_ref().expect("a copy was offered");
-        let has_restarted = self.hosts[*donor].incarnation.as_ref().is_none_or(|it| it.number != *number);
-        if has_restarted || self.reachable_at(host, &part.donor).is_none() {
-            *self.reached.entry("a donor failed during a copy").or_default() += 1;
-            return unreachable();
-        }
-        let rest = &bytes[part.offset as usize..];
-        Ok(bytes::Bytes::copy_from_slice(&rest[..rest.len().min(part.length as usize)]))
     }
 
     /// Whether the `snap` directory holds a complete received database. The disk stays unchanged.

@@ -16,7 +16,7 @@ fn chooses_a_donor(member: u64, responses: &[(&str, Status)]) -> bool {
     let mut lifecycle = starting();
     lifecycle.step(Duration::ZERO, Event::StartFailed(Some(damage)));
     let action = decide(&mut lifecycle, responses, ROOMY);
-    matches!(action, Some(Action::RequestCopy { .. } | Action::CompareHashes { .. }))
+    matches!(action, Some(Action::RequestCopy { .. } | Action::Hash { .. }))
 }
 
 #[test]
