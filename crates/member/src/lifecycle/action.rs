@@ -157,6 +157,10 @@ pub struct Damage {
     pub is_read_error: bool,
     /// `None` if the WAL is unusable too.
     pub identity: Option<Identity>,
+    /// The operator's next step if the other members cannot help.
+    pub advice: String,
+    /// The data proves that this is the only member.
+    pub is_alone: bool,
 }
 
 /// A running member.

@@ -18,7 +18,7 @@ use super::repair::{lack_of_room, room_for};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
 use crate::bootstrap::{Config, ExistingCluster};
 use crate::join::{Answer, Data, Step, next_step};
-use crate::repair::{Quarantine, is_repeat};
+use crate::repair::Quarantine;
 
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Listing an object store can cost money, and its result seldom changes.
@@ -28,7 +28,6 @@ const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
 enum Stage {
     List,
     Survey,
-    RecordRepeat,
     CheckBackup,
     Trial(ExistingCluster),
     MarkReplacing(ExistingCluster),
@@ -43,7 +42,8 @@ pub(super) struct Join {
     config: Config,
     /// `None` if the data directory is empty.
     unusable: Option<Quarantine>,
-    has_recorded_repeat: bool,
+    /// The shortest time since the last repair that a survey has shown.
+    since_last_repair: Option<Duration>,
     accepted: Option<ClusterId>,
     /// Why no leader can admit this process, if the last survey shows that.
     lost_quorum: Option<String>,
@@ -172,7 +172,7 @@ impl Lifecycle {
             stage: Stage::List,
             config: self.config.clone(),
             unusable,
-            has_recorded_repeat: false,
+            since_last_repair: None,
             accepted: None,
             lost_quorum: None,
             unlisted: BTreeSet::new(),
@@ -196,12 +196,6 @@ impl Lifecycle {
                 self.survey(join, Duration::ZERO, &[])
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
-            (Stage::RecordRepeat, Event::Done(result)) => {
-                if let Err(reason) = result {
-                    self.note(Level::Error, "this member may repair itself after a day", [("reason", reason)]);
-                }
-                self.survey(join, Duration::ZERO, &[])
-            }
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
@@ -246,14 +240,13 @@ impl Lifecycle {
     }
 
     fn decide(&mut self, mut join: Box<Join>, survey: &Survey) -> Action {
-        let since_last_repair = survey.local.since_last_repair;
-        if let Some(found) = join.unusable.clone()
-            && is_repeat(since_last_repair)
-            && !std::mem::replace(&mut join.has_recorded_repeat, true)
-        {
-            // Without the record, the member would be replaced once the day has passed.
-            return self.advance(join, Stage::RecordRepeat, Action::Store(Task::Record(found)));
-        }
+        // A repeat stays one while the process waits, until an operator deletes the record of the repair. It is not
+        // written to the quarantine file, which would also condemn a WAL that is only mounted late.
+        let since_last_repair = survey
+            .local
+            .since_last_repair
+            .map(|since| since.min(join.since_last_repair.unwrap_or(since)));
+        join.since_last_repair = since_last_repair;
         let answers = join.answers(survey);
         let has_member = answers
             .by_name
@@ -262,6 +255,8 @@ impl Lifecycle {
         if !has_member && survey.callers.iter().any(|url| !join.surveyed.contains(url)) {
             return self.survey(join, Duration::ZERO, &survey.callers);
         }
+        let is_current = answers.by_name.iter().any(|(_, answer)| matches!(answer, Answer::Current(_)));
+        self.set_sees_quorum(is_current);
         let data = match join.unusable {
             Some(_) => Data::Unusable { since_last_repair },
             None => Data::None,
@@ -289,7 +284,6 @@ impl Lifecycle {
             }
             Step::Start(cluster) => self.admitted(join, cluster),
             Step::Ask(cluster) => {
-                let is_current = answers.by_name.iter().any(|(_, answer)| matches!(answer, Answer::Current(_)));
                 if !is_current {
                     join.lost_quorum = lost_quorum(&self.config.name, &cluster, &answers);
                 }

@@ -60,6 +60,10 @@ pub struct Lifecycle {
     /// The activity, and what it waits for.
     waiting: Option<(&'static str, String)>,
     notes: Vec<Note>,
+    /// [`Damage::advice`], while the member's data is unusable.
+    advice: Option<String>,
+    /// In the last survey, another member of its cluster had completed a linearizable read.
+    sees_quorum: bool,
     /// Why the peers have refused to confirm this member.
     refusal: Option<OpenError>,
     /// What has been tried since a member last ran. A second attempt would be a loop.
@@ -87,6 +91,8 @@ impl Lifecycle {
             pending: Pending::Start,
             waiting: None,
             notes: Vec::new(),
+            advice: None,
+            sees_quorum: false,
             refusal: None,
             has_reread: false,
             has_tried_repair: false,
@@ -237,13 +243,24 @@ impl Lifecycle {
             return;
         }
         self.waiting = waiting;
+        let advice = if self.sees_quorum { None } else { self.advice.clone() };
         if level == Level::Error {
-            let advice = "see the runbook EtcdMemberQuarantined".to_owned();
+            let advice = advice.unwrap_or_else(|| "see the runbook EtcdMemberQuarantined".to_owned());
             let backup = self.settings.backup.clone().unwrap_or_else(|| "none is configured".to_owned());
             self.note(level, activity, [("reason", reason), ("advice", advice), ("backup", backup)]);
+        } else if let Some(advice) = advice {
+            self.note(level, activity, [("reason", reason), ("advice", advice)]);
         } else {
             self.note(level, activity, [("reason", reason)]);
         }
+    }
+
+    /// If the quorum is lost, even an unchanged reason for waiting is logged again, now with the advice.
+    pub(super) fn set_sees_quorum(&mut self, sees_quorum: bool) {
+        if self.sees_quorum && !sees_quorum && self.advice.is_some() {
+            self.stop_waiting();
+        }
+        self.sees_quorum = sees_quorum;
     }
 
     pub(super) fn stop_waiting(&mut self) {
@@ -253,6 +270,8 @@ impl Lifecycle {
     pub(super) fn start(&mut self, entry: Entry) -> Action {
         self.enter(Phase::Starting);
         self.stop_waiting();
+        self.advice = None;
+        self.sees_quorum = false;
         self.ask(Pending::Start, Action::Start(entry))
     }
 
@@ -308,12 +327,13 @@ impl Lifecycle {
         if damage.is_read_error && !std::mem::replace(&mut self.has_reread, true) {
             return self.start(Entry::Stored);
         }
+        self.advice = Some(damage.advice);
         match damage.identity {
             Some(identity) if !self.has_tried_repair => {
                 self.has_tried_repair = true;
-                self.begin_stopped_repair(damage.found, identity)
+                self.begin_stopped_repair(damage.found, identity, damage.is_alone)
             }
-            None if self.config.auto_join && !self.has_joined => {
+            None if self.config.auto_join && !self.has_joined && !damage.is_alone => {
                 let detail = damage.found.detail.clone();
                 let message = "this member's data is unusable, so it must join under a new ID";
                 self.note(Level::Error, message, [("detail", detail)]);

@@ -161,7 +161,7 @@ impl Lifecycle {
     }
 
     /// The member cannot open its database, so it cannot vote in any case.
-    pub(super) fn begin_stopped_repair(&mut self, found: Quarantine, mut identity: Identity) -> Action {
+    pub(super) fn begin_stopped_repair(&mut self, found: Quarantine, mut identity: Identity, is_alone: bool) -> Action {
         self.enter(Phase::Repairing);
         self.note(
             Level::Warning,
@@ -174,7 +174,7 @@ impl Lifecycle {
             identity.peer_urls.extend(listed.iter().map(|(_, url)| url.clone()));
         }
         identity.peer_urls.retain(|url| !self.config.peer_urls.contains(url));
-        if identity.peer_urls.is_empty() {
+        if is_alone || identity.peer_urls.is_empty() {
             self.wait(Level::Error, BLOCKED, Obstacle::TooFewMembers.to_string());
             return Action::Exit(End::Failed);
         }
@@ -332,6 +332,7 @@ impl Lifecycle {
             return self.proceed(repair, stage, action);
         }
         let working = working(&repair, &members, survey);
+        self.set_sees_quorum(!working.is_empty());
         match self.plan(repair.found.evidence, repair.member, &members, &working, survey.local) {
             // With the copy at hand, only the quorum matters.
             Ok(()) | Err(Obstacle::NoDonor) if stage == Stage::CheckQuorum => {

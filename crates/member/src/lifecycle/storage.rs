@@ -72,6 +72,8 @@ impl Storage {
             found: error.quarantine()?,
             is_read_error: error.is_read_error(),
             identity: None,
+            advice: error.advice().map_or_else(|| error.to_string(), str::to_owned),
+            is_alone: false,
         };
         if damage.found.evidence == Evidence::Database && bootstrap::has_log(&self.disk, &self.config).ok()? {
             match repair::identify(&self.disk, &self.config) {

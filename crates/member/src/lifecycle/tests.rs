@@ -14,6 +14,7 @@ use crate::cluster::Member;
 use crate::repair::{Evidence, Quarantine};
 
 mod peers;
+mod waiting;
 
 const LATER: Duration = Duration::from_secs(10);
 
@@ -46,6 +47,8 @@ fn unusable() -> Event {
     Event::StartFailed(Some(Damage {
         found: Quarantine::new(Evidence::Wal, "a CRC differs"),
         is_read_error: false,
+        advice: String::new(),
+        is_alone: false,
         identity: None,
     }))
 }
@@ -246,6 +249,8 @@ fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
     let damage = Damage {
         found: Quarantine::new(Evidence::Database, "a page is corrupt"),
         is_read_error: false,
+        advice: String::new(),
+        is_alone: false,
         identity: Some(Identity {
             member: MemberId(1),
             cluster: ClusterId(9),

@@ -7,6 +7,8 @@ fn chooses_a_donor(member: u64, responses: &[(&str, Status)]) -> bool {
     let damage = Damage {
         found: corrupt_page(),
         is_read_error: false,
+        advice: String::new(),
+        is_alone: false,
         identity: Some(Identity {
             member: MemberId(member),
             cluster: ClusterId(9),

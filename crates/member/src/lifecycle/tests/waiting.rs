@@ -1,0 +1,72 @@
+//! What a member with unusable data does while the others cannot help.
+
+use super::*;
+use crate::repair::REPEAT_WINDOW;
+
+pub(super) fn damage(has_wal: bool) -> Damage {
+    let identity = Identity {
+        member: MemberId(1),
+        cluster: ClusterId(9),
+        peer_urls: Vec::new(),
+    };
+    Damage {
+        found: corrupt_page(),
+        is_read_error: false,
+        identity: has_wal.then_some(identity),
+        advice: "recover".to_owned(),
+        is_alone: false,
+    }
+}
+
+fn has_advised(lifecycle: &mut Lifecycle) -> bool {
+    let advice = ("advice", "recover".to_owned());
+    lifecycle.take_notes().iter().any(|note| note.fields.contains(&advice))
+}
+
+#[test]
+fn a_waiting_member_gives_its_advice_only_without_a_quorum() {
+    let full = Local { free_bytes: 0, ..ROOMY };
+    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), Event::StartFailed(Some(damage(false))));
+    for is_current in [true, false] {
+        let status = Status {
+            is_current,
+            ..running(&["a", "b", "c"], Some("etcd-cluster"))
+        };
+        assert_eq!(decide(&mut lifecycle, &[("b", status)], full), None);
+        assert_eq!(has_advised(&mut lifecycle), !is_current);
+    }
+    for responses in [&[("b", donor(2))][..], &[]] {
+        let mut lifecycle = starting();
+        lifecycle.step(LATER, Event::StartFailed(Some(damage(true))));
+        assert_eq!(decide(&mut lifecycle, responses, ROOMY), None);
+        assert_eq!(has_advised(&mut lifecycle), responses.is_empty());
+    }
+}
+
+#[test]
+fn the_only_member_waits_for_no_peer() {
+    for has_wal in [false, true] {
+        let alone = Damage {
+            is_alone: true,
+            ..damage(has_wal)
+        };
+        assert_eq!(starting().step(LATER, Event::StartFailed(Some(alone))), Action::Exit(End::Failed));
+    }
+}
+
+#[test]
+fn a_member_that_is_damaged_again_waits_for_an_operator_and_writes_nothing() {
+    let mut lifecycle = joining(&config("a", &["a", "b", "c"]), unusable());
+    let responses = [("b", running(&["a", "b", "c"], Some("etcd-cluster")))];
+    for since_last_repair in [Some(LATER), Some(2 * REPEAT_WINDOW), None] {
+        let action = decide(
+            &mut lifecycle,
+            &responses,
+            Local {
+                since_last_repair,
+                ..ROOMY
+            },
+        );
+        assert_eq!(action.is_some(), since_last_repair.is_none(), "{action:?}");
+    }
+}
