@@ -15,7 +15,7 @@ use testkit::requests::http;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
 
 /// Member `index` lists the first `listed[index]` members. None is running yet.
-fn configured(dir: &Path, listed: &[usize], extra: &[(&'static str, String)]) -> Cluster {
+pub(crate) fn configured(dir: &Path, listed: &[usize], extra: &[(&'static str, String)]) -> Cluster {
     let mut specs: Vec<MemberSpec> = (0..listed.len()).map(|index| named_spec(dir, index)).collect();
     let entry = |(index, spec): (usize, &MemberSpec)| format!("m{index}=http://127.0.0.1:{}", spec.peer_port);
     let entries: Vec<String> = specs.iter().enumerate().map(entry).collect();
@@ -33,7 +33,7 @@ fn configured(dir: &Path, listed: &[usize], extra: &[(&'static str, String)]) ->
 }
 
 /// Waits until the cluster consists of `count` started voters, none of them `former`.
-async fn wait_for_voters(cluster: &Cluster, count: usize, former: u64) {
+pub(crate) async fn wait_for_voters(cluster: &Cluster, count: usize, former: u64) {
     let check = async || {
         let list: pb::MemberListResponse = cluster.call(0, MEMBER_LIST, &pb::MemberListRequest::default()).await;
         let is_voter =
@@ -58,7 +58,7 @@ fn damage_wal(wal: &Path, text: &str) {
         .unwrap();
 }
 
-async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
+pub(crate) async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
     wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
 }
 

@@ -18,6 +18,7 @@ mod fitness;
 mod host_conditions;
 mod kill;
 mod lagging_follower;
+mod late_starts;
 mod learners;
 mod leases;
 mod lifecycle;

@@ -11,6 +11,8 @@ use api::{ClusterId, MemberId};
 use world::{DynDisk, OpenMode};
 
 use super::initial::{check_not_bootstrapped, check_not_restored, check_still_member};
+use super::restore::FIRST_TERM;
+use super::wal_scan::recorded_snapshot;
 use super::{Config, ExistingCluster, OpenError};
 
 /// The file that exists from the creation of an initial member's WAL until the confirmation.
@@ -55,6 +57,12 @@ impl Unconfirmed {
         if !self.exists()? {
             return Ok(());
         }
+        if self.has_history()? {
+            return Err(io::Error::other(
+                "the files of a member that has run have appeared, and are kept; \
+                 start it again once all its volumes are mounted",
+            ));
+        }
         let segments = wal::segments(&self.disk, &self.wal_dir).map_err(io::Error::other)?;
         let files = ["checksums", "snap/db"].map(|name| self.path.with_file_name(name));
         for path in files
@@ -67,6 +75,18 @@ impl Unconfirmed {
             }
         }
         self.remove()
+    }
+
+    /// The marker does not vouch for a volume that was mounted on the WAL's or the database's directory after it.
+    fn has_history(&self) -> io::Result<bool> {
+        let snapshot =
+            wal::snap::newest_name(&self.disk, &self.path.with_file_name("snap")).map_err(io::Error::other)?;
+        let recorded = recorded_snapshot(&self.disk, &self.wal_dir).map_err(io::Error::other)?;
+        if snapshot.is_some() || recorded.index() > 0 {
+            return Ok(true);
+        }
+        let log = wal::read(&self.disk, &self.wal_dir, &recorded).map_err(io::Error::other)?;
+        Ok(log.entries.iter().any(|entry| entry.term() > FIRST_TERM.0))
     }
 }
 

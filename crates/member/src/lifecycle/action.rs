@@ -7,7 +7,7 @@ use api::{ClusterId, MemberId};
 use bytes::Bytes;
 use mvcc::HashKv;
 
-use super::Status;
+use super::{Fingerprint, Status};
 use crate::bootstrap::repair::Identity;
 use crate::bootstrap::{Config, ExistingCluster, FirstContact};
 use crate::cluster::Member;
@@ -33,6 +33,8 @@ pub enum Action {
     List,
     /// Wait, and then fetch the current status at each of these peer URLs: `Surveyed`.
     Survey { after: Duration, urls: Vec<String> },
+    /// Wait this long, and then run [`super::Storage::recheck`]: `Rechecked`.
+    Recheck(Duration),
     /// Check that `--backup-to` holds no history: `Done`.
     CheckBackup,
     /// Ask the leader to admit this process, or only whether it would: `Admitted`.
@@ -116,7 +118,12 @@ pub enum Task {
     WriteCopy(Bytes),
     VerifyCopy,
     DropCopy,
-    InstallCopy(Quarantine),
+    /// Fails unless the WAL on the disk is still that of this member.
+    InstallCopy {
+        found: Quarantine,
+        cluster: ClusterId,
+        member: MemberId,
+    },
     /// Record that this member has asked for its own replacement.
     MarkReplacing,
     SetAside(Quarantine),
@@ -138,6 +145,8 @@ pub enum Event {
     /// Each member's name with each of its peer URLs.
     Listed(Vec<(String, String)>),
     Surveyed(Survey),
+    /// The files as they are now, if they differ from those that the last startup found.
+    Rechecked(Option<Fingerprint>),
     /// The membership, which is empty after a trial.
     Admitted(Result<Vec<Member>, String>),
     /// `None` if the member does not give it.

@@ -157,8 +157,8 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
     empty.sort_unstable();
     (2 * empty.len() >= voters.count()).then(|| {
         format!(
-            "the voters [{}] have no data, so no quorum can form; mount their volumes and restart them, or run etcdutl \
-             recover on a survivor if their data is lost",
+            "the voters [{}] have no data, so no quorum can form; stop them, and start them once all their volumes \
+             are mounted, or run etcdutl recover on a survivor if their data is lost",
             empty.join(", ")
         )
     })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::MemberId;
 
 use super::join::Join;
+use super::recheck::Recheck;
 use super::repair::Repair;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
 use crate::bootstrap::{Config, ExistingCluster, FirstContact, OpenError};
@@ -57,11 +58,13 @@ pub struct Lifecycle {
     pub(super) now: Duration,
     phase: Phase,
     pub(super) pending: Pending,
+    /// Its result comes before that of `pending`.
+    pub(super) recheck: Option<Recheck>,
     /// The activity, and what it waits for.
     waiting: Option<(&'static str, String)>,
     notes: Vec<Note>,
     /// [`Damage::advice`], while the member's data is unusable.
-    advice: Option<String>,
+    pub(super) advice: Option<String>,
     /// In the last survey, another member of its cluster had completed a linearizable read.
     sees_quorum: bool,
     /// Why the peers have refused to confirm this member.
@@ -89,6 +92,7 @@ impl Lifecycle {
             now: Duration::ZERO,
             phase: Phase::Starting,
             pending: Pending::Start,
+            recheck: None,
             waiting: None,
             notes: Vec::new(),
             advice: None,
@@ -145,6 +149,9 @@ impl Lifecycle {
     pub fn step(&mut self, now: Duration, event: Event) -> Action {
         assert!(now >= self.now, "time goes back");
         self.now = now;
+        if let Event::Rechecked(changed) = event {
+            return self.rechecked(changed);
+        }
         let action = match (std::mem::replace(&mut self.pending, Pending::Nothing), event) {
             (Pending::Start, Event::Started(contact)) => self.started(contact),
             (Pending::Contact(contact), Event::Reported(reports)) => self.contacted(contact, &reports),
@@ -180,7 +187,7 @@ impl Lifecycle {
             (pending, event) => panic!("{event:?} is no result of {pending:?}"),
         };
         self.check(&action);
-        action
+        self.recheck_before(action)
     }
 
     /// The member has caught up, and may serve clients. The current action continues.
@@ -206,7 +213,9 @@ impl Lifecycle {
         let needs_member = match action {
             Action::Observe(_) | Action::Stop(_) | Action::AskForPromotion(_) | Action::Checkpoint => true,
             Action::Contact(_) | Action::Confirm => true,
-            Action::Start(_) | Action::Ask { .. } | Action::Store(Task::InstallCopy(_) | Task::SetAside(_)) => false,
+            Action::Start(_) | Action::Ask { .. } | Action::Store(Task::InstallCopy { .. } | Task::SetAside(_)) => {
+                false
+            }
             _ => return,
         };
         assert_eq!(self.phase.has_member(), needs_member, "{action:?} while {:?}", self.phase);
@@ -275,11 +284,15 @@ impl Lifecycle {
         self.ask(Pending::Start, Action::Start(entry))
     }
 
-    fn started(&mut self, contact: Option<FirstContact>) -> Action {
-        self.config.force_new_cluster = false;
+    pub(super) fn forget_attempts(&mut self) {
         self.has_reread = false;
         self.has_tried_repair = false;
         self.has_joined = false;
+    }
+
+    fn started(&mut self, contact: Option<FirstContact>) -> Action {
+        self.config.force_new_cluster = false;
+        self.forget_attempts();
         self.recorded = None;
         self.unstable_at = self.now;
         let Some(contact) = contact else {

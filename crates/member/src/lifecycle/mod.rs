@@ -8,10 +8,12 @@
 
 mod action;
 mod checkpoint;
+mod fingerprint;
 mod identity;
 mod join;
 mod machine;
 pub mod policy;
+mod recheck;
 mod repair;
 mod state;
 mod status;
@@ -23,6 +25,7 @@ mod witness;
 pub use action::{
     Action, Damage, End, Entry, Event, Level, Local, Note, Observation, Offer, Part, Response, Survey, Task,
 };
+pub use fingerprint::Fingerprint;
 pub use machine::{Lifecycle, Settings};
 pub use state::{Health, Phase, State};
 pub use status::{Status, token_hash};

@@ -265,7 +265,11 @@ impl Lifecycle {
             }
             (Stage::Verify | Stage::Stop, Event::Done(Ok(()))) => {
                 self.enter(Phase::Repairing);
-                let action = Action::Store(Task::InstallCopy(repair.found.clone()));
+                let action = Action::Store(Task::InstallCopy {
+                    found: repair.found.clone(),
+                    cluster: repair.cluster,
+                    member: repair.member,
+                });
                 self.proceed(repair, Stage::Install, action)
             }
             (Stage::Install, Event::Done(result)) => self.installed(&repair, result),

@@ -4,10 +4,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use api::{ClusterId, MemberId};
 use wal::ReceivedDatabase;
 use world::DynDisk;
 
-use super::{Damage, Event, Local, Task};
+use super::{Damage, Event, Fingerprint, Local, Task};
 use crate::bootstrap::{self, Config, OpenError, Unconfirmed, repair};
 use crate::repair::{Evidence, Files, Quarantine};
 use crate::snapshot::Incoming;
@@ -24,6 +25,8 @@ pub struct Storage {
     config: Config,
     files: Files,
     copy: Option<Copy>,
+    /// The files that the last startup found. `None` once a member has started, because it changes them.
+    judged: Option<Fingerprint>,
 }
 
 fn text(error: impl ToString) -> String {
@@ -37,7 +40,42 @@ impl Storage {
             config: config.clone(),
             files: config.repair_files(disk),
             copy: None,
+            judged: None,
         }
+    }
+
+    /// Call it before each [`super::Action::Start`].
+    pub fn begin_start(&mut self) {
+        self.judged = Some(self.fingerprint());
+    }
+
+    /// Call it with the result of that action.
+    pub fn end_start(&mut self, result: &Event) {
+        if matches!(result, Event::Started(_)) {
+            self.judged = None;
+            return;
+        }
+        // The startup itself may have written to a file. But it may have missed one that has appeared meanwhile.
+        let current = self.fingerprint();
+        if self.judged.as_ref().is_some_and(|before| before.has_same_paths(&current)) {
+            self.judged = Some(current);
+        }
+    }
+
+    /// Returns the files if they have changed since a startup found them empty or unusable. That ends a repair, so its
+    /// copy is dropped.
+    pub fn recheck(&mut self) -> Option<Fingerprint> {
+        let judged = self.judged.as_ref()?;
+        let current = self.fingerprint();
+        if current == *judged {
+            return None;
+        }
+        self.copy = None;
+        Some(current)
+    }
+
+    fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::take(&self.disk, &self.config)
     }
 
     /// `unix_time` is the time since the Unix epoch, as for [`Storage::run`].
@@ -113,10 +151,15 @@ impl Storage {
                 self.copy = None;
                 Event::Done(Ok(()))
             }
-            Task::InstallCopy(found) => Event::Done(self.install_copy(&found, unix_time).map_err(text)),
+            Task::InstallCopy { found, cluster, member } => {
+                Event::Done(self.install_copy(&found, cluster, member, unix_time).map_err(text))
+            }
             Task::MarkReplacing => Event::Done(self.files.mark_replacing().map_err(|error| self.in_member_dir(error))),
             Task::SetAside(found) => {
                 let moved = self.files.set_everything_aside(&found, unix_time);
+                if moved.is_ok() {
+                    self.judged = Some(Fingerprint::default());
+                }
                 Event::Done(moved.map_err(|error| self.in_member_dir(error)))
             }
             Task::DiscardUnconfirmed => {
@@ -146,9 +189,25 @@ impl Storage {
         Ok(())
     }
 
-    fn install_copy(&mut self, found: &Quarantine, unix_time: Duration) -> Result<(), OpenError> {
+    fn install_copy(
+        &mut self,
+        found: &Quarantine,
+        cluster: ClusterId,
+        member: MemberId,
+        unix_time: Duration,
+    ) -> Result<(), OpenError> {
         let copy = self.copy.take().expect("a copy was begun");
         assert!(copy.is_verified, "only a verified copy is installed");
+        // A volume can also be mounted over the files of a running member. One over the database hides the copy too.
+        let owner = repair::identify(&self.disk, &self.config)?;
+        if (owner.cluster, owner.member) != (cluster, member) {
+            return Err(OpenError::Refused(format!(
+                "{} now holds the WAL of member {} of cluster {}",
+                self.config.wal_dir().display(),
+                owner.member,
+                owner.cluster
+            )));
+        }
         repair::install_verified(&self.disk, &self.config, &copy.image, copy.file, found, unix_time)
     }
 }
@@ -181,5 +240,18 @@ mod tests {
         let task = Task::SetAside(Quarantine::new(Evidence::Wal, "a test"));
         let event = Storage::new(&disk.dyn_disk(), &config).run(task, Duration::ZERO);
         assert!(matches!(&event, Event::Done(Err(text)) if text.contains("/data")), "{event:?}");
+    }
+
+    #[test]
+    fn no_copy_is_installed_beside_the_wal_of_another_member() {
+        let disk = SimDisk::new().dyn_disk();
+        let config = Config::single("m0", "/data".into(), "http://m0:2380", "");
+        let cluster = bootstrap::open(&disk, &config, Duration::ZERO, 1).unwrap().cluster_id;
+        let mut storage = Storage::new(&disk, &config);
+        storage.begin_copy(Incoming::new(Default::default()), 1, true).unwrap();
+        storage.copy.as_mut().unwrap().is_verified = true;
+        let found = Quarantine::new(Evidence::Database, "a test");
+        let error = storage.install_copy(&found, cluster, MemberId(1), Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("now holds the WAL of"), "{error}");
     }
 }

@@ -13,10 +13,21 @@ use crate::bootstrap::{Config, ExistingCluster, FirstContact, derive_ids, format
 use crate::cluster::Member;
 use crate::repair::{Evidence, Quarantine};
 
+mod late_volumes;
 mod peers;
 mod waiting;
 
 const LATER: Duration = Duration::from_secs(10);
+
+impl Lifecycle {
+    /// A step of a process whose files do not change.
+    fn feed(&mut self, now: Duration, event: Event) -> Action {
+        match self.step(now, event) {
+            Action::Recheck(_) => self.step(now, Event::Rechecked(None)),
+            action => action,
+        }
+    }
+}
 
 fn url(name: &str) -> String {
     format!("http://{name}:2380")
@@ -38,8 +49,8 @@ fn joining(config: &Config, first: Event) -> Lifecycle {
         backup: None,
     };
     let mut lifecycle = Lifecycle::new(config.clone(), settings);
-    assert_eq!(lifecycle.step(Duration::ZERO, first), Action::List);
-    lifecycle.step(Duration::ZERO, Event::Listed(config.initial_cluster.clone()));
+    assert_eq!(lifecycle.feed(Duration::ZERO, first), Action::List);
+    lifecycle.feed(Duration::ZERO, Event::Listed(config.initial_cluster.clone()));
     lifecycle
 }
 
@@ -103,7 +114,7 @@ fn decide(lifecycle: &mut Lifecycle, responses: &[(&str, Status)], local: Local)
         callers: Vec::new(),
         local,
     };
-    let mut actions = (0..3).map(|_| lifecycle.step(LATER, Event::Surveyed(survey.clone())));
+    let mut actions = (0..3).map(|_| lifecycle.feed(LATER, Event::Surveyed(survey.clone())));
     actions.find(|action| !matches!(action, Action::Survey { .. }))
 }
 
@@ -168,18 +179,18 @@ fn a_new_member_stays_out_of_raft_until_a_peer_knows_that_its_id_has_not_run() {
     for has_run in [false, true] {
         let mut lifecycle = starting();
         let contact = FirstContact::new(MemberId(1), ClusterId(9), 3);
-        lifecycle.step(LATER, Event::Started(Some(contact.clone())));
-        assert_eq!(lifecycle.step(LATER, Event::Reported(Vec::new())), Action::Contact(contact));
+        lifecycle.feed(LATER, Event::Started(Some(contact.clone())));
+        assert_eq!(lifecycle.feed(LATER, Event::Reported(Vec::new())), Action::Contact(contact));
         assert_eq!(lifecycle.phase(), Phase::Confirming);
         let mut cluster = running(&["a", "b", "c"], None).cluster.unwrap();
         if !has_run {
             cluster.members[0].client_urls.clear();
         }
-        let action = lifecycle.step(LATER, Event::Reported(vec![(MemberId(2), cluster)]));
+        let action = lifecycle.feed(LATER, Event::Reported(vec![(MemberId(2), cluster)]));
         assert_eq!(action, if has_run { Action::Stop(End::Failed) } else { Action::Confirm });
         assert_eq!(lifecycle.take_refusal().is_some(), has_run);
         if has_run {
-            assert_eq!(lifecycle.step(LATER, Event::Done(Ok(()))), Action::Store(Task::DiscardUnconfirmed));
+            assert_eq!(lifecycle.feed(LATER, Event::Done(Ok(()))), Action::Store(Task::DiscardUnconfirmed));
             assert_eq!(lifecycle.interrupt(End::Requested), Action::Exit(End::Requested));
         }
     }
@@ -214,9 +225,9 @@ fn observed_in_quarantine(snapshot_index: u64) -> Event {
 /// A running voter that has downloaded a copy at Raft index 50.
 fn voter_with_copy(donors: &[(&str, Status)]) -> Lifecycle {
     let mut lifecycle = starting();
-    lifecycle.step(LATER, Event::Started(None));
-    if let Action::Store(Task::Record(_)) = lifecycle.step(LATER, observed_in_quarantine(0)) {
-        lifecycle.step(LATER, Event::Done(Ok(())));
+    lifecycle.feed(LATER, Event::Started(None));
+    if let Action::Store(Task::Record(_)) = lifecycle.feed(LATER, observed_in_quarantine(0)) {
+        lifecycle.feed(LATER, Event::Done(Ok(())));
     }
     decide(&mut lifecycle, donors, ROOMY);
     let mut message = raftpb::Message::default();
@@ -226,10 +237,10 @@ fn voter_with_copy(donors: &[(&str, Status)]) -> Lifecycle {
         size: 0,
         message,
     };
-    lifecycle.step(LATER, Event::Offered(Ok(Box::new(offer))));
-    lifecycle.step(LATER, Event::Room(Ok(1)));
-    lifecycle.step(LATER, Event::Fetched(Ok(bytes::Bytes::new())));
-    lifecycle.step(LATER, Event::Done(Ok(())));
+    lifecycle.feed(LATER, Event::Offered(Ok(Box::new(offer))));
+    lifecycle.feed(LATER, Event::Room(Ok(1)));
+    lifecycle.feed(LATER, Event::Fetched(Ok(bytes::Bytes::new())));
+    lifecycle.feed(LATER, Event::Done(Ok(())));
     lifecycle
 }
 
@@ -239,7 +250,7 @@ fn a_voter_stops_only_for_a_copy_that_its_wal_can_continue() {
     for (snapshot_index, expected) in [(50, Action::Stop(End::Restart)), (51, Action::Store(Task::DropCopy))] {
         let mut lifecycle = voter_with_copy(&donors);
         decide(&mut lifecycle, &donors, ROOMY);
-        assert_eq!(lifecycle.step(LATER, observed_in_quarantine(snapshot_index)), expected);
+        assert_eq!(lifecycle.feed(LATER, observed_in_quarantine(snapshot_index)), expected);
     }
 }
 
@@ -257,7 +268,7 @@ fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
             peer_urls: Vec::new(),
         }),
     };
-    let mut action = lifecycle.step(Duration::ZERO, Event::StartFailed(Some(damage)));
+    let mut action = lifecycle.feed(Duration::ZERO, Event::StartFailed(Some(damage)));
     for name in ["b", "c"] {
         assert!(matches!(action, Action::Survey { .. }), "{action:?}");
         let request = decide(&mut lifecycle, &[("b", donor(2)), ("c", donor(3))], ROOMY);
@@ -265,8 +276,8 @@ fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
             matches!(&request, Some(Action::RequestCopy { donor, .. }) if *donor == url(name)),
             "{request:?}"
         );
-        lifecycle.step(LATER, Event::Offered(Err("it has timed out".to_owned())));
-        action = lifecycle.step(LATER, Event::Done(Ok(())));
+        lifecycle.feed(LATER, Event::Offered(Err("it has timed out".to_owned())));
+        action = lifecycle.feed(LATER, Event::Done(Ok(())));
     }
     assert_eq!(action, Action::Exit(End::Failed));
 }
@@ -326,8 +337,8 @@ fn a_read_error_is_damage_only_if_it_repeats() {
         ..damage
     }));
     let mut lifecycle = starting();
-    assert_eq!(lifecycle.step(LATER, failed.clone()), Action::Start(Entry::Stored));
-    assert_eq!(lifecycle.step(LATER, failed), Action::List);
+    assert_eq!(lifecycle.feed(LATER, failed.clone()), Action::Start(Entry::Stored));
+    assert_eq!(lifecycle.feed(LATER, failed), Action::List);
 }
 
 #[test]

@@ -6,7 +6,6 @@ use api::ClusterId;
 use api::pb::raftpb;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
-use member::bootstrap::ExistingCluster;
 use net::fetch::{Call, CallError};
 use prost::Message;
 
@@ -96,28 +95,6 @@ impl Peers {
             StatusCode::SERVICE_UNAVAILABLE => Err(CallError::Answer(format!("{url} is waiting too"))),
             _ => Err(CallError::Answer(format!("{url}: {}", response.text()))),
         }
-    }
-
-    /// Asks the voters to admit an applicant, because the membership does not say which of them leads. Returns the
-    /// leader's response.
-    pub(crate) async fn ask_to_join(
-        &self,
-        cluster: &ExistingCluster,
-        request: &JoinRequest,
-        timeout: Duration,
-    ) -> Result<Bytes, String> {
-        let voters = cluster.members.iter().filter(|member| !member.is_learner);
-        let urls = voters
-            .flat_map(|member| &member.peer_urls)
-            .filter(|url| !request.peer_urls.contains(url));
-        let mut reasons = Vec::new();
-        for url in urls.cloned().collect::<Vec<_>>() {
-            match self.post_healing(&url, cluster.cluster_id, JOIN_PATH, request, timeout).await {
-                Ok(response) => return Ok(response),
-                Err(error) => reasons.push(error.to_string()),
-            }
-        }
-        Err(format!("no leader admits this member ({})", reasons.join("; ")))
     }
 
     /// A header of the response to `/members`, whatever its status is.

@@ -19,7 +19,7 @@ use super::running::RunningMember;
 use super::waiting::Waiting;
 use crate::peer_client::Peers;
 use crate::peer_client::calls::members_from_json;
-use crate::peer_client::healing::{self, IMAGE_PATH, JoinRequest, MemberRequest, PROMOTE_PATH, REPAIR_PATH};
+use crate::peer_client::healing::{self, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, PROMOTE_PATH, REPAIR_PATH};
 
 /// The donor verifies its whole database first, and a hash reads all of it.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -51,6 +51,10 @@ impl Process {
             Action::Observe(after) => Event::Observed(self.observe(after).await),
             Action::List => Event::Listed(pairs(&self.prepared.configured_cluster()?)),
             Action::Survey { after, urls } => Event::Surveyed(self.survey(after, urls).await),
+            Action::Recheck(after) => {
+                tokio::time::sleep(after).await;
+                Event::Rechecked(self.with_storage(Storage::recheck).await)
+            }
             Action::CheckBackup => Event::Done(self.check_backup().await),
             Action::Ask { cluster, is_trial } => Event::Admitted(self.ask(&cluster, is_trial).await),
             Action::AskForPromotion(url) => {
@@ -156,11 +160,31 @@ impl Process {
             is_trial,
             has_checked_cluster: true,
         };
-        let members = self.peers.ask_to_join(cluster, &request, config.request_timeout()).await?;
+        let members = self.ask_voters(cluster, &request).await?;
         if is_trial {
             return Ok(Vec::new());
         }
         members_from_json(&members).map_err(|error| error.to_string())
+    }
+
+    /// Returns the leader's response. The membership does not say which voter leads.
+    async fn ask_voters(&self, cluster: &ExistingCluster, request: &JoinRequest) -> Result<bytes::Bytes, String> {
+        let timeout = self.prepared.config.request_timeout();
+        let voters = cluster.members.iter().filter(|member| !member.is_learner);
+        let mut urls: Vec<&String> = voters.flat_map(|member| &member.peer_urls).collect();
+        urls.retain(|url| !request.peer_urls.contains(url));
+        let mut reasons = Vec::new();
+        for url in urls {
+            match self.peers.post_healing(url, cluster.cluster_id, JOIN_PATH, request, timeout).await {
+                Ok(response) => return Ok(response),
+                Err(error) => reasons.push(error.to_string()),
+            }
+            // A silent voter takes seconds, after which the lifecycle's own check is outdated.
+            if self.with_storage(Storage::recheck).await.is_some() {
+                break;
+            }
+        }
+        Err(format!("no leader admits this member ({})", reasons.join("; ")))
     }
 
     async fn hash(&self, cluster: ClusterId, url: &str, revision: i64) -> Option<HashKv> {

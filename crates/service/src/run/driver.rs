@@ -175,6 +175,15 @@ impl<'a> Driver<'a> {
     }
 
     async fn start(&mut self, entry: Entry) -> Result<Event, RunError> {
+        self.process.storage.lock().begin_start();
+        // The WAL may have appeared since the process began.
+        self.process.prepared.member_initialized |= self.process.storage.lock().inspect(open::unix_time()).has_wal;
+        let result = self.open_and_run(entry).await?;
+        self.process.storage.lock().end_start(&result);
+        Ok(result)
+    }
+
+    async fn open_and_run(&mut self, entry: Entry) -> Result<Event, RunError> {
         let opened = match open::open(&self.process.prepared, &self.process.peers, entry).await {
             Ok(Some(opened)) => opened,
             Ok(None) => return Ok(Event::Empty),

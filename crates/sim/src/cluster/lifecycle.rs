@@ -1,8 +1,11 @@
 //! Drives `member::internal::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
 //! fall between two of them.
 
+mod decisions;
 mod donors;
+mod late_volume;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
@@ -17,8 +20,8 @@ use member::join::{Admissions, Admit};
 use member::propose::Body;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;
-use world::Disk;
 use world::recovery::uncounted;
+use world::{Disk, DynDisk};
 
 use super::disks::copy;
 use super::events;
@@ -29,6 +32,7 @@ use super::injected::InjectedBug;
 use super::requests::Request;
 use super::run::Cluster;
 use super::{Micros, SECOND};
+use late_volume::LateVolume;
 
 /// Another cluster, whose members sometimes respond at this one's addresses.
 const FOREIGN: ClusterId = ClusterId(0xf0);
@@ -39,6 +43,8 @@ pub struct Process {
     started: Micros,
     lifecycle: Lifecycle,
     storage: Storage,
+    /// Until a startup has seen it.
+    late_volume: Option<Arc<LateVolume>>,
     pub quarantine: Option<Quarantine>,
     /// The copy that a donor holds for it, and that donor's host and incarnation.
     loan: Option<(Vec<u8>, usize, u64)>,
@@ -62,11 +68,17 @@ impl Cluster {
             random: self.rng.next_u64() as u32,
             backup: None,
         };
+        let late_volume = self.draw_late_volume(host);
         let target = &mut self.hosts[host];
+        let disk: DynDisk = match late_volume.clone() {
+            Some(volume) => volume,
+            None => target.disk.dyn_disk(),
+        };
         target.process = Some(Process {
             started: self.now,
             lifecycle: Lifecycle::new(target.config.clone(), settings),
-            storage: Storage::new(&target.disk.dyn_disk(), &target.config),
+            storage: Storage::new(&disk, &target.config),
+            late_volume,
             quarantine: None,
             loan: None,
             is_copy_damaged: false,
@@ -98,6 +110,11 @@ impl Cluster {
             Ok(_) => return,
             Err(stop) => return self.handle_exit(host, &stop),
         };
+        match &event {
+            Event::Started(_) | Event::Empty | Event::StartFailed(_) => self.process(host).storage.end_start(&event),
+            Event::Surveyed(survey) => self.mount_after(host, survey),
+            _ => {}
+        }
         let now = Duration::from_micros(self.now - started);
         let lifecycle = &mut self.process(host).lifecycle;
         let (next, holds_snapshots) = (lifecycle.step(now, event), lifecycle.holds_snapshots());
@@ -110,48 +127,13 @@ impl Cluster {
         }
         self.check_decision(host, &next, is_survey);
         let wait = match &next {
-            Action::Observe(after) | Action::Survey { after, .. } => after.as_micros() as Micros,
+            Action::Observe(after) | Action::Recheck(after) | Action::Survey { after, .. } => {
+                after.as_micros() as Micros
+            }
             _ => 0,
         };
         let latency = self.rng.between(100, 60_000);
         self.schedule(wait + latency, events::Event::Lifecycle(host, started, Box::new(next)));
-    }
-
-    /// The invariants, at the moment of the decision.
-    fn check_decision(&mut self, host: usize, next: &Action, follows_survey: bool) {
-        let others = self
-            .hosts
-            .iter()
-            .enumerate()
-            .filter(|(at, it)| *at != host && it.incarnation.is_some());
-        let has_quorum = others.count() > self.options.members / 2;
-        let (free, size) = (
-            self.process(host).free_bytes,
-            self.process(host).loan.as_ref().map_or(0, |it| it.0.len()),
-        );
-        let violation = match next {
-            Action::RequestCopy { .. } | Action::Hash { revision: 0, .. } if follows_survey && !has_quorum => {
-                "is repaired, although no quorum runs without it"
-            }
-            Action::RequestCopy { .. } if self.hosts[host].incarnation.is_none() && self.diagnose(host).is_none() => {
-                "does not vote while it fetches a copy, although it could"
-            }
-            Action::RequestCopy { donor, .. }
-                if self.host_at(donor).is_some_and(|donor| self.has_wrong_data(donor)) =>
-            {
-                "copies the database of a member that no other agrees with"
-            }
-            Action::Fetch(part) if part.length > 0 && free < (size as u64).saturating_sub(part.offset) => {
-                "fetches a copy that its disk has no room for"
-            }
-            Action::Ask { cluster, .. } | Action::Start(Entry::Join(cluster)) if cluster.cluster_id == FOREIGN => {
-                "joins another cluster"
-            }
-            Action::Start(Entry::Form { .. }) if self.damaged == Some(host) => "has lost its data, and forms a cluster",
-            Action::Exit(End::Removed) => "takes its own replacement for an operator's removal",
-            _ => return,
-        };
-        self.fail(format!("m{host} {violation}"));
     }
 
     /// `None` if the process has ended, or the action continues later.
@@ -182,6 +164,7 @@ impl Cluster {
                 Event::Listed(self.hosts[host].config.initial_cluster.clone())
             }
             Action::Survey { urls, .. } => Event::Surveyed(self.survey(host, urls)),
+            Action::Recheck(_) => Event::Rechecked(self.process(host).storage.recheck()),
             Action::CheckBackup => Event::Done(Ok(())),
             Action::Ask { is_trial, .. } => Event::Admitted(self.ask_leader(host, is_trial)),
             Action::AskForPromotion(url) => {
@@ -215,6 +198,10 @@ impl Cluster {
     }
 
     fn start_with(&mut self, host: usize, entry: Entry) -> Result<Option<Event>, Stop> {
+        self.process(host).storage.begin_start();
+        if let Some(result) = self.start_without_volume(host)? {
+            return Ok(Some(result));
+        }
         let (disk, config) = (self.hosts[host].disk.dyn_disk(), self.hosts[host].config.clone());
         let files = config.repair_files(&disk);
         if entry == Entry::Stored {
@@ -429,7 +416,7 @@ impl Cluster {
             self.reach("a repair found the database of an interrupted install");
         }
         let (time, process) = (self.repair_time(), self.hosts[host].process.as_mut().expect("the process runs"));
-        let (is_verification, is_install) = (task == Task::VerifyCopy, matches!(task, Task::InstallCopy(_)));
+        let (is_verification, is_install) = (task == Task::VerifyCopy, matches!(task, Task::InstallCopy { .. }));
         let (mut event, is_copy_damaged) = (process.storage.run(task, time), process.is_copy_damaged);
         let target = &self.hosts[host];
         let free = target.disk.free_bytes(&target.config.snap_dir()).unwrap_or(0);

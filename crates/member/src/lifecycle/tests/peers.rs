@@ -16,7 +16,7 @@ fn chooses_a_donor(member: u64, responses: &[(&str, Status)]) -> bool {
         }),
     };
     let mut lifecycle = starting();
-    lifecycle.step(Duration::ZERO, Event::StartFailed(Some(damage)));
+    lifecycle.feed(Duration::ZERO, Event::StartFailed(Some(damage)));
     let action = decide(&mut lifecycle, responses, ROOMY);
     matches!(action, Some(Action::RequestCopy { .. } | Action::Hash { .. }))
 }
@@ -91,7 +91,7 @@ fn the_founder_waits_for_unlisted_members_to_connect() {
         callers: Vec::new(),
         local: ROOMY,
     };
-    let action = lifecycle.step(Duration::ZERO, Event::Surveyed(silence));
+    let action = lifecycle.feed(Duration::ZERO, Event::Surveyed(silence));
     assert!(matches!(action, Action::Survey { .. }), "{action:?}");
     assert_eq!(decide(&mut lifecycle, &[], ROOMY), Some(Action::CheckBackup));
 }

@@ -37,7 +37,7 @@ fn a_waiting_member_gives_its_advice_only_without_a_quorum() {
     }
     for responses in [&[("b", donor(2))][..], &[]] {
         let mut lifecycle = starting();
-        lifecycle.step(LATER, Event::StartFailed(Some(damage(true))));
+        lifecycle.feed(LATER, Event::StartFailed(Some(damage(true))));
         assert_eq!(decide(&mut lifecycle, responses, ROOMY), None);
         assert_eq!(has_advised(&mut lifecycle), responses.is_empty());
     }
@@ -50,7 +50,7 @@ fn the_only_member_waits_for_no_peer() {
             is_alone: true,
             ..damage(has_wal)
         };
-        assert_eq!(starting().step(LATER, Event::StartFailed(Some(alone))), Action::Exit(End::Failed));
+        assert_eq!(starting().feed(LATER, Event::StartFailed(Some(alone))), Action::Exit(End::Failed));
     }
 }
 

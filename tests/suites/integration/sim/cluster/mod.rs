@@ -212,6 +212,7 @@ fn damaged_members_repair_themselves() {
         "the peers confirmed a new initial member",
         "a member voted until its copy was verified",
         "a second voter confirmed a donor",
+        "a member started on a volume that was mounted late",
         "another cluster responded at a member's address",
         "a disk snapshot made damage to the WAL obsolete",
     ] {
