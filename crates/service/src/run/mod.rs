@@ -2,6 +2,7 @@
 
 mod actions;
 mod assemble;
+mod backup_check;
 mod driver;
 mod listeners;
 mod open;
