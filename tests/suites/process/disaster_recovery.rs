@@ -246,7 +246,7 @@ async fn a_restored_member_refuses_its_old_wal_directory() {
     }
 }
 
-fn restore_options(snapshot: &Path, data_dir: &Path, index: usize, initial: &str, url: String) -> Restore {
+pub(crate) fn restore_options(snapshot: &Path, data_dir: &Path, index: usize, initial: &str, url: String) -> Restore {
     Restore {
         snapshot: snapshot.to_owned(),
         until: Until::Newest,
