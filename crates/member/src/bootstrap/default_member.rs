@@ -23,8 +23,11 @@ pub fn check_not_default_member(config: &Config, opened: &Opened, names_others: 
     let was_always_alone = opened.members_at_commit == 1 && opened.cluster.removed().is_empty();
     let asks_for_new_cluster = names_others && !config.join_existing && !config.force_new_cluster;
     let has_moved = !config.peer_urls.contains(&default_urls[0]);
-    // A restore without flags stores the default URL too.
-    if opened.is_restored() || !(has_default_url && was_always_alone && asks_for_new_cluster && has_moved) {
+    // A restore without flags stores the default URL and the same IDs. Only a Raft log that still begins at its first
+    // entry rules that out, because each restore writes a disk snapshot.
+    let (snapshot_index, _) = opened.start.snapshot;
+    let may_be_restored = snapshot_index.0 > 0;
+    if may_be_restored || !(has_default_url && was_always_alone && asks_for_new_cluster && has_moved) {
         return Ok(());
     }
     let wal = config
