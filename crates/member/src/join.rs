@@ -69,18 +69,17 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
     {
         return Step::Wait(Obstacle::Repeated.to_string());
     }
-    let ids = derive_ids(config).ok().filter(|_| data == Data::None && !config.join_existing);
+    let ids = derive_ids(config).ok().filter(|_| data == Data::None);
     let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
-    let has_run = |member: &Member| !member.client_urls.is_empty();
     let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
     let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
-    if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(has_run)) {
+    if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(Member::has_run)) {
         // An old membership could hand out an ID that has run since. Without a quorum, only all peers together rule that out.
         let current = answers.iter().find_map(|(_, answer)| match answer {
             Answer::Current(cluster) => Some(cluster),
             _ => None,
         });
-        let started = running.members.iter().filter(|member| has_run(member)).count();
+        let started = running.members.iter().filter(|member| member.has_run()).count();
         // After a restart, even they can lack committed entries until they have a leader, so that is awaited if it can
         // be. Those entries include the ones that show who has run.
         let is_other_voter =
@@ -92,13 +91,17 @@ pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> S
             cluster.awaits(&config.peer_urls)
         });
         // If this initial member has not run, the cluster has had a quorum without it.
-        let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !has_run(member);
+        let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !member.has_run();
         let is_late = current.is_some_and(|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected));
         let cluster = current.unwrap_or(running).clone();
         return if is_awaited {
             Step::Start(cluster)
         } else if is_late && !is_restored {
-            Step::Form { is_first: false }
+            if config.join_existing {
+                Step::Start(cluster)
+            } else {
+                Step::Form { is_first: false }
+            }
         } else {
             Step::Ask(cluster)
         };

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use etcdutl::log;
 use etcdutl::restore::restore;
-use testkit::wait::{ensure, until};
+use testkit::cluster::Cluster;
+use testkit::requests::http;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 use crate::auto_join::{configured, wait_for_line, wait_for_voters};
 use crate::disaster_recovery::restore_options;
@@ -85,4 +87,92 @@ async fn a_member_that_was_restored_without_flags_restarts_after_a_disk_snapshot
         assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("value"));
         cluster.members[0].take().unwrap().terminate();
     }
+}
+
+const EXISTING: &str = "--initial-cluster-state=existing";
+
+fn add_flag(cluster: &mut Cluster, index: usize, flag: &str) {
+    cluster.specs[index].arguments.as_mut().unwrap().push(flag.to_owned());
+}
+
+/// Starts two of three initial members, without `--auto-join`.
+async fn start_first_two(cluster: &mut Cluster) {
+    (0..3).for_each(|index| add_flag(cluster, index, "--auto-join=false"));
+    (0..2).for_each(|index| cluster.restart(index));
+    for index in 0..2 {
+        cluster.put(index, "other", "value").await;
+        let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
+        let has_version = || {
+            http(&address, "GET /version HTTP/1.1")
+                .unwrap_or_default()
+                .contains(r#""etcdcluster":"3"#)
+        };
+        until(async || ensure(has_version(), "no cluster version"), || cluster.log(index)).await;
+    }
+}
+
+fn assert_third_is_refused(cluster: &Cluster, reason: &str) {
+    assert!(!cluster.specs[2].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+    assert!(cluster.log(2).contains(reason), "{}", cluster.log(2));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_late_initial_member_joins_once_even_if_a_peer_has_missed_that() {
+    for auto_join in ["--auto-join=false", "--auto-join=true"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = configured(dir.path(), &[3, 3, 3], &[]);
+        start_first_two(&mut cluster).await;
+        cluster.put(0, "key", "value").await;
+        let (data, lagging) = (cluster.specs[0].data.clone(), dir.path().join("lagging"));
+        cluster.members[0].take().unwrap().terminate();
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-a")
+                .args([&data, &lagging])
+                .status()
+                .unwrap()
+                .success()
+        );
+        cluster.restart(0);
+        add_flag(&mut cluster, 2, EXISTING);
+        add_flag(&mut cluster, 2, auto_join);
+        cluster.restart(2);
+        assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+
+        cluster.kill(2);
+        fs::remove_dir_all(&cluster.specs[2].data).unwrap();
+        add_flag(&mut cluster, 2, "--auto-join=false");
+        assert_third_is_refused(&cluster, "has been started before");
+
+        (0..2).for_each(|index| cluster.kill(index));
+        fs::remove_dir_all(&data).unwrap();
+        fs::rename(&lagging, &data).unwrap();
+        fs::remove_file(&cluster.specs[0].log).unwrap();
+        cluster.restart(0);
+        wait_for_line(&cluster, 0, "serving peer traffic").await;
+        assert_third_is_refused(&cluster, "no quorum confirms");
+        add_flag(&mut cluster, 2, "--initial-cluster-state=new");
+        cluster.restart(2);
+        assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = database_with_key(dir.path()).await;
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &[("initial-cluster-token", "restored".to_owned())]);
+    let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
+    for index in [0, 1] {
+        let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
+        restore(&disk(), &options, log::nowhere).unwrap();
+    }
+    start_first_two(&mut cluster).await;
+    assert_third_is_refused(&cluster, EXISTING);
+    add_flag(&mut cluster, 2, EXISTING);
+    cluster.restart(2);
+    assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 }

@@ -22,6 +22,15 @@ pub struct ExistingCluster {
     pub is_restored: bool,
 }
 
+impl Member {
+    /// Whether the member has published its client URLs, which is etcd's test too. [`Member::is_started`] cannot tell for
+    /// an initial member, which has its name from the beginning.
+    #[doc(hidden)]
+    pub fn has_run(&self) -> bool {
+        !self.client_urls.is_empty()
+    }
+}
+
 impl ExistingCluster {
     /// Whether a member was added at these peer URLs, and has not started. Initial members have names from the beginning.
     pub fn awaits(&self, peer_urls: &[String]) -> bool {
@@ -91,7 +100,8 @@ pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError>
             id::member_id(&member.peer_urls, &config.initial_cluster_token, None).0 ^ u64::from(config.formation);
         if member.id == 0 {
             return refuse(format!(
-                "the peer URLs of {:?} result in member ID 0: use other URLs, or another --initial-cluster-token",
+                "cannot use 0 as member id, which the peer URLs of {:?} result in: use other URLs, or another \
+                 --initial-cluster-token",
                 member.name
             ));
         }
@@ -103,8 +113,7 @@ pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError>
 /// Refuses to bootstrap a member that has already run in this cluster: its WAL is elsewhere, or lost.
 pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) -> Result<(), OpenError> {
     let known = existing.members.iter().find(|member| member.id() == own);
-    // A member without client URLs has not started yet.
-    if known.is_some_and(|member| !member.client_urls.is_empty()) {
+    if known.is_some_and(Member::has_run) {
         return refuse(format!(
             "member {own} has already been bootstrapped: the running cluster knows it, but its data directory is \
              missing. Put the directory back; or remove the member (etcdctl member remove {own}), add it again \
@@ -121,12 +130,12 @@ pub(super) fn check_still_member(
     cluster: ClusterId,
 ) -> Result<(), OpenError> {
     // Client URLs are published after the entries that add the initial members, so the list is not a partial one.
-    let is_complete = existing.members.iter().any(|member| !member.client_urls.is_empty());
+    let is_complete = existing.members.iter().any(Member::has_run);
     if existing.cluster_id == cluster && is_complete && existing.members.iter().all(|member| member.id() != own) {
         return refuse(format!(
-            "member {own} has been permanently removed from the cluster, and this data directory is empty. If a later \
-             member has run at its peer URL, put that member's directory back, or replace it (etcdctl member replace). \
-             Otherwise add it again (etcdctl member add). Then start it again"
+            "the member has been permanently removed from the cluster: these flags give it the removed ID {own}, and \
+             this data directory is empty. If a later member has run at its peer URL, put that member's directory back, \
+             or replace it (etcdctl member replace). Otherwise add it again (etcdctl member add). Then start it again"
         ));
     }
     Ok(())
@@ -137,8 +146,8 @@ pub(super) fn check_not_restored(existing: &ExistingCluster, cluster: ClusterId)
     if existing.cluster_id == cluster && existing.is_restored {
         return refuse(
             "the other members were restored from a snapshot, and this data directory is empty. Restore the same \
-             snapshot for this member too (etcdutl snapshot restore); or remove the member (etcdctl member remove), \
-             add it again (etcdctl member add), and start it with the printed settings",
+             snapshot for this member too (etcdutl snapshot restore); or, once they have a leader, start it with \
+             --initial-cluster-state=existing",
         );
     }
     Ok(())
@@ -185,23 +194,36 @@ pub(super) fn find_local_member(config: &Config, existing: &ExistingCluster) -> 
     if learners > config.max_learners {
         return refuse(crate::cluster::ChangeError::TooManyLearners.to_string());
     }
-    check_never_started(&own)?;
+    check_never_started(config, existing, &own)?;
     Ok(own)
 }
 
+/// Whether the member's ID was derived from `--initial-cluster`, instead of being drawn by `member add`.
+fn is_initial(config: &Config, existing: &ExistingCluster, member: &Member) -> bool {
+    let derived = id::member_id(&member.peer_urls, &config.initial_cluster_token, None);
+    let differs_only_by_formation = u32::try_from(derived.0 ^ member.id).is_ok();
+    // A member that joins needs no token. The cluster ID then shows whether all members are still the initial ones.
+    let mut ids: Vec<MemberId> = existing.members.iter().map(Member::id).collect();
+    ids.sort_unstable();
+    differs_only_by_formation || id::cluster_id(&ids) == existing.cluster_id
+}
+
 /// A member's WAL holds its votes and acknowledged entries. Rejoining under the same ID with an empty WAL would retract
-/// both, and the leader would send a commit index beyond its Raft log. etcd then panics with `tocommit(..) is out of
-/// range`.
-fn check_never_started(own: &Member) -> Result<(), OpenError> {
-    if !own.is_started() {
+/// both, and the leader would send a commit index beyond its Raft log.
+fn check_never_started(config: &Config, existing: &ExistingCluster, own: &Member) -> Result<(), OpenError> {
+    // A shadow, like any member without client URLs, publishes only its name. So a name counts as a sign of an earlier
+    // run, unless the member has had it from the beginning and would have published more.
+    let is_name_explained = is_initial(config, existing, own) && !config.client_urls.is_empty();
+    let may_have_run = own.has_run() || (own.is_started() && !is_name_explained);
+    if !may_have_run {
         return Ok(());
     }
     let id = own.id();
     refuse(format!(
         "member {id} ({:?}) of the running cluster has been started before, but its data directory is missing: its \
-         votes and acknowledged entries are lost, so it cannot rejoin with this ID. Put the data directory back; or \
-         remove the member (etcdctl member remove {id}), add it again (etcdctl member add), and start it with the \
-         printed settings",
+         votes and acknowledged entries are lost, so it cannot rejoin with this ID (in etcd: tocommit is out of range. \
+         Was the raft log corrupted, truncated, or lost?). Put the data directory back; or remove the member (etcdctl \
+         member remove {id}), add it again (etcdctl member add), and start it with the printed settings",
         own.name
     ))
 }

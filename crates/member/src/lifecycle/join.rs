@@ -17,6 +17,7 @@ use super::machine::{POLL_INTERVAL, Pending};
 use super::repair::{lack_of_room, room_for};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Phase, Response, Survey, Task};
 use crate::bootstrap::{Config, ExistingCluster};
+use crate::cluster::Member;
 use crate::join::{Answer, Data, Step, next_step};
 use crate::repair::Quarantine;
 
@@ -96,7 +97,7 @@ impl Join {
         identity::check_cluster(&self.config, status, &cluster, context)?;
         self.accepted = Some(cluster.cluster_id);
         self.config.formation = identity::formation(&self.config, &cluster).unwrap_or(self.config.formation);
-        let has_run = cluster.members.iter().any(|member| !member.client_urls.is_empty());
+        let has_run = cluster.members.iter().any(Member::has_run);
         Ok(Some(if status.is_current && has_run {
             Answer::Current(cluster)
         } else {

@@ -6,8 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use api::MemberId;
+use api::{ClusterId, MemberId};
 use config::{Config, InitialCluster};
+use futures_util::future::join_all;
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
 use net::fetch::CallError;
@@ -54,7 +55,19 @@ pub async fn fetch_existing_cluster(
     let local_urls = initial.members().get(&config.name);
     let cluster = if config.initial_cluster_state == "existing" {
         let cluster = fetch(peers, &urls).await.map_err(JoinError::Fetch)?;
-        with_configured_urls(cluster, initial)
+        let mut cluster = with_configured_urls(cluster, initial);
+        let is_local = |member: &&mut Member| {
+            local_urls.is_some_and(|urls| urls.iter().any(|url| member.peer_urls.contains(&url.to_string())))
+        };
+        if let Some(own) = cluster.members.iter_mut().find(is_local)
+            && own.is_started()
+            && !own.has_run()
+        {
+            own.client_urls = fetch_current_entry(config, peers, &urls, cluster.cluster_id, own.id())
+                .await?
+                .client_urls;
+        }
+        cluster
     } else {
         let found = find_running(peers, &urls).await;
         let own_urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
@@ -81,12 +94,43 @@ pub async fn fetch_existing_cluster(
     Ok(Some(cluster))
 }
 
+/// A lagging peer may have missed an initial member's whole run. So only a membership that follows a linearizable read
+/// shows that there was none.
+async fn fetch_current_entry(
+    config: &Config,
+    peers: &Peers,
+    urls: &[String],
+    cluster: ClusterId,
+    own: MemberId,
+) -> Result<Member, JoinError> {
+    let deadline = Instant::now() + config.request_timeout();
+    while Instant::now() < deadline {
+        let statuses = join_all(urls.iter().map(|url| peers.status(url, config.election() + BOOTSTRAP_TIMEOUT))).await;
+        let entry = statuses
+            .into_iter()
+            .flatten()
+            .filter(|status| status.is_current)
+            .filter_map(|status| status.cluster)
+            .filter(|reported| reported.cluster_id == cluster)
+            .flat_map(|reported| reported.members)
+            .find(|member| member.id() == own);
+        if let Some(entry) = entry {
+            return Ok(entry);
+        }
+        tokio::time::sleep(config.heartbeat()).await;
+    }
+    Err(JoinError::Fetch(
+        "no quorum confirms that this member has never run. Start the other members first; or, if you are certain that \
+         it has never run, start it with --initial-cluster-state=new",
+    ))
+}
+
 /// A peer that is empty or still starting knows less than the others, so its response is only the last resort.
 async fn find_running(peers: &Peers, urls: &[String]) -> Option<RemoteCluster> {
     let mut starting = None;
     for url in urls {
         match peers.members(url, BOOTSTRAP_TIMEOUT).await {
-            Ok(cluster) if cluster.members.iter().any(|member| !member.client_urls.is_empty()) => return Some(cluster),
+            Ok(cluster) if cluster.members.iter().any(Member::has_run) => return Some(cluster),
             Ok(cluster) => starting = starting.or(Some(cluster)),
             Err(_) => {}
         }

@@ -218,7 +218,7 @@ fn a_replaced_member_joins_with_its_original_flags() {
     existing.members.retain(|member| member.name != "m1");
     let mut added = existing.members.pop().expect("the unstarted member");
     config.existing = Some(existing.clone());
-    assert!(refusal(&config).contains("62b63c6d19d2cc5f has been permanently removed"));
+    assert!(refusal(&config).contains("the removed ID 62b63c6d19d2cc5f"));
 
     added.peer_urls = config.peer_urls.clone();
     existing.members.push(added);
@@ -276,6 +276,25 @@ fn an_invalid_join_fails_with_etcds_messages() {
         refusal(&nameless),
         "couldn't find local name \"m5\" in the initial cluster configuration"
     );
+}
+
+#[test]
+fn an_initial_member_joins_only_if_it_cannot_have_run() {
+    let joins = |change: fn(&mut Config, &mut Vec<Member>)| {
+        let (mut config, (_, mut existing)) = (config("m1"), joiner());
+        existing.members[0].client_urls.clear();
+        change(&mut config, &mut existing.members);
+        config.join(existing);
+        open(&SimDisk::new(), &config).is_ok()
+    };
+    assert!(joins(|_, _| {}));
+    assert!(joins(|config, members| {
+        config.initial_cluster_token.clear();
+        members.truncate(3);
+    }));
+    assert!(!joins(|config, members| members[0].client_urls.clone_from(&config.client_urls)));
+    assert!(!joins(|config, _| config.client_urls.clear()));
+    assert!(!joins(|_, members| members[0].id = 7), "a promoted shadow");
 }
 
 #[test]
