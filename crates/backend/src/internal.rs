@@ -1,3 +1,6 @@
 //! For Quorate's other crates only. No release promises these items.
 
+pub use bolt::internal::previous_commit;
+
+pub use crate::checksums::last_index::last_consistent_index;
 pub use crate::checksums::unverified_marker;

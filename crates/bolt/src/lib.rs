@@ -19,6 +19,7 @@
 //! | `freelist` | free and pending pages; allocation |
 //! | `used` | the pages in use, for callers that keep them across restarts |
 //! | `open`, `db` | opening and creating a file; the writer's state |
+//! | `previous` | the file as of its older meta page |
 //! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
 //! | `reclaim`, `merge`, `occupants` | online defragmentation |
 //! | `compact`, `image` | copying to a new file; the snapshot image |
@@ -41,6 +42,7 @@ mod meta;
 mod occupants;
 mod open;
 mod page;
+mod previous;
 mod read;
 mod readahead;
 mod reclaim;

@@ -58,10 +58,7 @@ impl Db {
             let (path, size, needed) = (path.to_owned(), len, used);
             return Err(OpenError::TooSmall { path, size, needed });
         }
-        if used > len && !options.read_only {
-            mark(RecoveryPath::FileShort);
-            file.set_len(used).map_err(disk_error(path, "extend"))?;
-        }
+        let is_short = used > len && !options.read_only;
         let len = if options.read_only { len } else { len.max(used) };
         let map_len = options.initial_map.max(map_size(used.max(len)));
         let map = file.map(map_len).map_err(disk_error(path, "map"))?;
@@ -71,6 +68,12 @@ impl Db {
             page_size: meta.page_size as usize,
         });
         let version = Arc::new(Version { meta, map, handle });
+        if is_short {
+            mark(RecoveryPath::FileShort);
+            // A file that is refused must stay as it is.
+            walk_tree(&version, None)?;
+            version.handle.file.set_len(used).map_err(disk_error(path, "extend"))?;
+        }
         let older = metas.older.filter(|older| older.bytes() <= len);
         let older_mark = metas.older.map_or(meta.mark, |older| older.mark);
         let lacks_freelist = meta.freelist == NO_FREELIST && !options.read_only;
@@ -220,14 +223,19 @@ fn create_if_new(path: &Path, file: &dyn DiskFile, page_size: usize) -> Result<(
     file.sync_data().map_err(disk_error(path, "sync"))
 }
 
-struct Metas {
+pub(crate) struct Metas {
     current: Meta,
     /// The other meta page, if valid. Every page that it references must stay intact.
-    older: Option<Meta>,
+    pub older: Option<Meta>,
 }
 
 /// Reads both meta pages, and selects the newer valid one, as bbolt does.
-fn find_metas(path: &Path, file: &dyn DiskFile, len: u64, default_page_size: usize) -> Result<Metas, OpenError> {
+pub(crate) fn find_metas(
+    path: &Path,
+    file: &dyn DiskFile,
+    len: u64,
+    default_page_size: usize,
+) -> Result<Metas, OpenError> {
     let page_size = find_page_size(path, file, len, default_page_size)?;
     if len < 2 * page_size {
         let (path, needed) = (path.to_owned(), 2 * page_size);

@@ -184,10 +184,5 @@ pub fn printable(key: &[u8]) -> String {
 
 /// Quotes a word, if necessary, for a command that an operator pastes into a shell.
 pub fn shell_word(word: impl std::fmt::Display) -> String {
-    let word = word.to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word,
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
+    member::internal::assessment::shell_word(word)
 }

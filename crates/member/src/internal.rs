@@ -4,6 +4,10 @@ pub use crate::admission::mixed::Precheck;
 pub use crate::bootstrap::default_member::check_not_default_member;
 pub use crate::fitness::limiter::OUTAGE_ELECTIONS;
 
+pub mod assessment {
+    pub use crate::bootstrap::assessment::*;
+}
+
 pub mod lease_call {
     pub use crate::lease_call::*;
 }

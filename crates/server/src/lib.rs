@@ -63,7 +63,7 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
     match config::load(arguments, environment).and_then(prepare) {
-        Ok(prepared) => match run::run(&prepared).inspect_err(log_advice) {
+        Ok(prepared) => match run::run(&prepared) {
             Ok(()) => 0,
             // As when it learns of its removal while it runs. A supervisor would repeat a failure for ever.
             Err(run::RunError::Open(error @ OpenError::Removed(_))) if !prepared.config.force_new_cluster => {
@@ -101,15 +101,6 @@ fn prepare(config: config::Config) -> Result<config::startup::Prepared, config::
         service::run::announce_refusal(&config, error.message());
         error.report()
     })
-}
-
-/// Advice gets its own line, because the last one must stay as in etcd.
-fn log_advice(error: &run::RunError) {
-    if let run::RunError::Open(error) = error
-        && let Some(advice) = error.advice()
-    {
-        log::error("this member's data is damaged", &[log::field("advice", advice)]);
-    }
 }
 
 /// Makes a panic in any thread abort the process, even in builds that unwind. A member must not continue without one of

@@ -7,6 +7,8 @@
 mod codec;
 mod deprecated;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 mod names;
 mod open;
 mod overwritten;
@@ -14,6 +16,7 @@ mod purge;
 mod received;
 mod records;
 mod replay;
+mod salvage;
 mod segment;
 pub mod snap;
 mod tail;

@@ -61,6 +61,11 @@ pub fn exists(disk: &DynDisk, dir: &Path) -> Result<bool, WalError> {
     Ok(entries.iter().any(|entry| entry.name.ends_with(".wal")))
 }
 
+/// Whether a file beside the database is a temporary one.
+pub fn is_leftover(entry: &world::DirEntry) -> bool {
+    !entry.is_dir && (entry.name.starts_with("tmp") || entry.name.starts_with("db.tmp"))
+}
+
 /// Returns the segments needed to replay from `index`: the last one whose name is not above it, and all later ones.
 pub(crate) fn select_segments(
     mut names: Vec<SegmentName>,

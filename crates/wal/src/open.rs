@@ -12,7 +12,7 @@ use crate::codec::Encoder;
 use crate::error::IoContext;
 use crate::names::{SegmentName, exists, segments, select_segments};
 use crate::overwritten::Overwritten;
-use crate::records::Records;
+use crate::records::{Records, open_all, used_len};
 use crate::replay::Replay;
 use crate::segment::{DIR_MODE, SEGMENT_MODE, lock, prepare_sparse, tmp_path};
 use crate::writer::{AppendState, Segment, Wal};
@@ -127,6 +127,16 @@ pub struct Scanned {
     torn: Option<String>,
 }
 
+/// What [`Scanned::open`] would return.
+#[derive(Clone, Copy)]
+pub struct Content<'a> {
+    pub metadata: &'a Bytes,
+    pub hard_state: HardState,
+    pub entries: &'a [Entry],
+    /// Opening would truncate a torn write.
+    pub is_torn: bool,
+}
+
 impl Scanned {
     /// Reads only the segments from `start` on. Set `is_settled` if the page cache is known to match the disk, to skip
     /// [`DiskFile::settle`].
@@ -147,13 +157,30 @@ impl Scanned {
         disk.sync_dir(dir).at("sync", dir)?;
         disk.sync_name(dir).at("sync the directory entry of", dir)?;
 
-        let mut records = if is_settled {
+        let records = if is_settled {
             Records::at_start(files)
         } else {
             Records::settle_and_start(files)
         }?;
+        Scanned::replay(disk, dir, start, records)
+    }
+
+    /// As [`Scanned::read`], without locks or write access. The result cannot be opened.
+    ///
+    /// # Errors
+    /// Corruption other than a torn write, or an I/O error.
+    #[doc(hidden)]
+    pub fn inspect(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<Scanned, WalError> {
+        let names = select_segments(segments(disk, dir)?, start.index(), dir)?;
+        Scanned::replay(disk, dir, start, Records::at_start(open_all(disk, dir, &names)?)?)
+    }
+
+    fn replay(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot, mut records: Records) -> Result<Scanned, WalError> {
         let mut replay = Replay::new(start);
-        let torn = replay.run(&mut records)?;
+        let mut torn = replay.run(&mut records)?;
+        if torn.is_none() && records.has_data_after_end()? {
+            torn = Some("data follows a sector of zeros (torn write)".to_owned());
+        }
         Ok(Scanned {
             disk: disk.clone(),
             dir: dir.to_owned(),
@@ -161,6 +188,19 @@ impl Scanned {
             records,
             replay,
             torn,
+        })
+    }
+
+    /// # Errors
+    /// Every WAL starts with metadata. Without it, these files are not a WAL.
+    #[doc(hidden)]
+    pub fn content(&self) -> Result<Content<'_>, WalError> {
+        let metadata = self.replay.metadata.as_ref();
+        Ok(Content {
+            metadata: metadata.ok_or_else(|| self.records.no_metadata(self.torn.as_deref()))?,
+            hard_state: self.replay.hard_state,
+            entries: &self.replay.entries,
+            is_torn: self.torn.is_some(),
         })
     }
 
@@ -179,10 +219,9 @@ impl Scanned {
     /// # Errors
     /// As [`Wal::open`].
     pub fn open(self, options: Options) -> Result<Opened, WalError> {
-        let (disk, dir, records, mut replay, torn) = (&self.disk, &self.dir, self.records, self.replay, self.torn);
+        let metadata = self.content()?.metadata.clone();
+        let (disk, dir, records, replay, torn) = (&self.disk, &self.dir, self.records, self.replay, self.torn);
         let ((_, written_to), crc) = (records.position(), records.crc());
-        // Every WAL starts with metadata. Without it these files are not a WAL, so leave them unmodified.
-        let metadata = replay.metadata.take().ok_or_else(|| records.no_metadata(torn.as_deref()))?;
         let files = records.into_files();
         let segments: Vec<Segment> = files.into_iter().map(|(name, file)| Segment { name, file }).collect();
         let last = segments.last().expect("at least one segment is selected");
@@ -261,7 +300,7 @@ fn repair(
         let part = &mut chunk[..count];
         file.read_exact_at(part, at).at("read", path)?;
         // Keep the copy sparse, because a segment may be mostly zeros.
-        if let Some(last) = part.iter().rposition(|b| *b != 0) {
+        if let Some(last) = used_len(part).checked_sub(1) {
             copy.write_at(part, at).at("write to", &broken)?;
             used = used.max(at + last as u64 + 1);
         }

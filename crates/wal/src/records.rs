@@ -26,7 +26,7 @@ use crate::names::SegmentName;
 /// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
 /// An upper bound on the size of a record's fields before its data.
-const HEAD_BYTES: u64 = 40;
+pub(crate) const HEAD_BYTES: u64 = 40;
 /// The read-ahead size.
 const CHUNK: usize = 1 << 20;
 
@@ -133,6 +133,12 @@ impl Records {
     /// The rolling CRC after the last valid record.
     pub(crate) fn crc(&self) -> u32 {
         self.crc
+    }
+
+    /// Whether anything but zeros follows the end of the WAL, within the read-ahead.
+    pub(crate) fn has_data_after_end(&mut self) -> Result<bool, WalError> {
+        let len = (self.size - self.offset).min(CHUNK as u64);
+        Ok(!is_zero(self.read_bytes(self.offset, len)?))
     }
 
     fn seek_to_file(&mut self, file: usize) -> Result<(), WalError> {
@@ -368,7 +374,7 @@ impl Records {
 /// An open segment file.
 type Segment = (SegmentName, Box<dyn DiskFile>);
 
-fn open_all(disk: &DynDisk, dir: &Path, names: &[SegmentName]) -> Result<Vec<Segment>, WalError> {
+pub(crate) fn open_all(disk: &DynDisk, dir: &Path, names: &[SegmentName]) -> Result<Vec<Segment>, WalError> {
     let open = |name: &SegmentName| {
         let path = dir.join(name.to_string());
         Ok((*name, disk.open(&path, OpenMode::Read).at("open", &path)?))
@@ -377,5 +383,13 @@ fn open_all(disk: &DynDisk, dir: &Path, names: &[SegmentName]) -> Result<Vec<Seg
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    used_len(bytes) == 0
+}
+
+/// The length without trailing zeros.
+pub(crate) fn used_len(mut bytes: &[u8]) -> usize {
+    while let Some(rest) = bytes.strip_suffix(&[0; SECTOR as usize]) {
+        bytes = rest;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }

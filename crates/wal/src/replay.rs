@@ -112,7 +112,11 @@ pub(crate) fn decode<M: Message + Default>(
 }
 
 pub(crate) fn decode_entry(record: &Record, records: &Records) -> Result<Entry, WalError> {
-    let mut entry: Entry = decode("an entry", record, records)?;
+    parse_entry(record.data.clone()).map_err(|detail| undecodable("an entry", detail, record, records))
+}
+
+pub(crate) fn parse_entry(data: Bytes) -> Result<Entry, String> {
+    let mut entry = Entry::decode(data).map_err(|error| error.to_string())?;
     // etcd 3.7 omits zero fields. Restore them, because the entry may be sent to a 3.5 member, which always writes
     // them.
     entry.index.get_or_insert(0);
@@ -120,32 +124,26 @@ pub(crate) fn decode_entry(record: &Record, records: &Records) -> Result<Entry, 
     let kind = *entry.r#type.get_or_insert(0);
     // The CRC does not cover the record type, so this may be a hard state with a corrupt type byte.
     if EntryType::try_from(kind).is_err() {
-        return Err(undecodable("an entry", format!("unknown entry type {kind}"), record, records));
+        return Err(format!("unknown entry type {kind}"));
     }
     if kind != EntryType::EntryNormal as i32 && entry.data.is_none() {
-        return Err(undecodable(
-            "an entry",
-            "a membership change without data".to_owned(),
-            record,
-            records,
-        ));
+        return Err("a membership change without data".to_owned());
     }
     Ok(entry)
 }
 
 pub(crate) fn decode_hard_state(record: &Record, records: &Records) -> Result<HardState, WalError> {
-    let state: HardState = decode("a hard state", record, records)?;
+    parse_hard_state(record.data.clone()).map_err(|detail| undecodable("a hard state", detail, record, records))
+}
+
+pub(crate) fn parse_hard_state(data: Bytes) -> Result<HardState, String> {
+    let len = data.len();
+    let state = HardState::decode(data).map_err(|error| error.to_string())?;
     // Detect an entry with a corrupt record type. It either has an extra data field, or decodes with term 0, because
     // field 1 is the entry type and is usually zero.
-    let is_entry =
-        state.encoded_len() != record.data.len() || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
+    let is_entry = state.encoded_len() != len || (state.term.unwrap_or(0) == 0 && state.commit.unwrap_or(0) > 0);
     if is_entry {
-        return Err(undecodable(
-            "a hard state",
-            "the record holds another kind of data".to_owned(),
-            record,
-            records,
-        ));
+        return Err("the record holds another kind of data".to_owned());
     }
     Ok(state)
 }

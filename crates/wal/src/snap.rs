@@ -258,7 +258,7 @@ pub fn remove_databases_below(disk: &DynDisk, dir: &Path, index: u64) -> Result<
 pub fn remove_leftovers(disk: &DynDisk, dir: &Path) -> Result<Vec<String>, SnapError> {
     let mut removed = Vec::new();
     for entry in disk.list(dir).at_snap("list", dir)? {
-        if !entry.is_dir && (entry.name.starts_with("tmp") || entry.name.starts_with("db.tmp")) {
+        if crate::names::is_leftover(&entry) {
             mark(RecoveryPath::ImageLeft);
             remove(disk, dir, entry.name, &mut removed)?;
         }

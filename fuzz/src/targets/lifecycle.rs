@@ -390,6 +390,7 @@ impl Driver {
             Task::VerifyCopy => self.is_copy_verified = self.missing_bytes == 0,
             Task::DropCopy => self.is_copy_verified = false,
             Task::InstallCopy(_) => assert!(self.is_copy_verified, "an incomplete or unverified copy is installed"),
+            Task::Salvage => return Event::Salvaged(Err("no commit is intact".to_owned())),
             Task::Record(_) | Task::MarkReplacing | Task::SetAside(_) | Task::DiscardUnconfirmed => {}
         }
         Event::Done(Ok(()))

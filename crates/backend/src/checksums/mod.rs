@@ -5,6 +5,7 @@
 
 mod file;
 mod frame;
+pub(crate) mod last_index;
 mod rewrite;
 mod startup;
 mod table;

@@ -189,6 +189,12 @@ fn down(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     let errors = connection_errors(cluster, member);
     let silence = format!("It does not respond, and no other member hears from it{errors}.");
     if let Some(failure) = failed_start(cluster, member) {
+        // Only the member has assessed its files.
+        if let Some((error, step)) = failure.rsplit_once(" Next step: ") {
+            let has = if cluster.serves_reads() { "have a" } else { "have no" };
+            let advice = format!("The other members {has} quorum. The member itself advises, for its own host: {step}");
+            return warning("member-down", member, &(silence + error), &advice);
+        }
         let replace = how_to_replace(cluster, member, "If its data is lost or corrupt");
         let advice = format!("Correct the cause of that error, and start it.{replace}");
         return warning("member-down", member, &(silence + &failure), &advice);

@@ -1,36 +1,50 @@
 //! Compares the surviving data with the cluster's continuous backup, which may hold later writes.
 
-use backup::object::Point;
 use backup::state::{Bookmark, State};
 use backup::{History, Target};
+use member::internal::assessment::{Assessment, Plan};
 use world::DynDisk;
 
 use super::Options;
 use super::choice::Choice;
-use super::survivor::{Survivor, read_wal};
-use crate::Failure;
 use crate::backup::summary;
 use crate::print::shell_word;
 
+pub(super) const IS_AHEAD: &str = "the backup holds writes that these directories lack";
+
+#[derive(Default)]
 pub(super) struct Comparison {
     /// A line of the report.
     pub text: String,
     /// The backup state of the new cluster.
     pub origin: Option<State>,
+    /// The history to restore instead, unless `--ignore-backup` is set.
+    pub ahead: Option<Ahead>,
 }
 
-/// # Errors
-/// The backup holds writes that the chosen data lacks, and `--ignore-backup` is not set.
-pub(super) fn compare(
-    disk: &DynDisk,
-    ours: &[&Survivor],
-    choice: &Choice<'_>,
-    options: &Options,
-) -> Result<Comparison, Failure> {
+pub(super) struct Ahead {
+    /// Quoted for a shell.
+    pub url: String,
+    pub summary: String,
+}
+
+/// A backup's URL without credentials.
+pub(super) fn printable(url: &str) -> Option<String> {
+    Target::open(url).ok().map(|target| format!("{target}{}", target.parameters()))
+}
+
+/// `choice` is `None` if the directories hold no usable data.
+pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choice>, options: &Options) -> Comparison {
+    let (plan, may_have_lost_writes) =
+        (choice.map(|choice| &choice.plan), choice.is_none_or(Choice::may_have_lost_writes));
     let mut states = Vec::new();
     let mut problem = None;
-    for survivor in [choice.database].iter().chain(ours) {
-        let member = survivor.dir.join("member");
+    for config in plan
+        .iter()
+        .map(|plan| &plan.owner)
+        .chain(ours.iter().map(|found| &found.overview.config))
+    {
+        let member = config.member_dir();
         match State::load(disk, &member) {
             Ok(state) => states.extend(Some(state).filter(|state| !state.target.is_empty())),
             Err(error) => problem = Some(format!("{}: {error}", State::path(&member).display())),
@@ -44,37 +58,36 @@ pub(super) fn compare(
             Some(problem) => Err(problem),
             None => {
                 let advice = "If the cluster had --backup-to, compare with that backup: add --backup=URL.\n";
-                let text = if choice.may_have_lost_writes() { advice } else { "" }.to_owned();
-                return Ok(Comparison { text, origin: None });
+                let text = if may_have_lost_writes { advice } else { "" }.to_owned();
+                return Comparison {
+                    text,
+                    ..Comparison::default()
+                };
             }
         },
     };
-    let log = choice.log.and_then(|survivor| survivor.log.as_ref().ok());
-    let consistent_index = choice.database.database.as_ref().map_or(0, |database| database.last.index);
-    let committed = log
-        .map_or(0, |log| log.committed)
-        .max(consistent_index)
-        .min(choice.last_entry.index);
+    let (committed, last) = plan.map_or((0, 0), |plan| (plan.committed(), plan.last.index));
+    let mut instead = None;
     // The new cluster continues the backup's history only up to the index at which their data is known to be equal.
     let (text, index) = match &histories {
-        Err(problem) if choice.may_have_lost_writes() => {
+        Err(problem) if may_have_lost_writes => {
             let advice = "It may hold later writes: check with etcdutl backup list, or recover again with --backup=URL";
             (format!("Warning: the backup could not be read: {problem}. {advice}.\n"), committed)
         }
-        Err(problem) => (format!("The backup could not be read: {problem}.\n"), choice.last_entry.index),
+        Err(problem) => (format!("The backup could not be read: {problem}.\n"), last),
         Ok(Histories { target, own, successors }) => {
-            match furthest(own.iter().filter(|history| is_ahead(disk, history, choice, committed)), successors) {
-                None => (format!("The backup at {target} holds no later write.\n"), choice.last_entry.index),
+            match furthest(own.iter().filter(|history| is_ahead(disk, history, plan, committed)), successors) {
+                None => (format!("The backup at {target} holds no later write.\n"), last),
                 Some(ahead) => {
                     let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
-                    let (text, summary) = ("the backup holds writes that these directories lack", summary(ahead));
+                    let text = format!("Warning: {IS_AHEAD}. They stay at {url} until you delete it.\n");
                     if !options.ignores_backup && !ahead.snapshots.is_empty() {
-                        return Err(Failure::new(text).advise(format!(
-                        "It reaches {summary}. To keep those writes, restore it instead:\n  etcdutl snapshot restore \
-                         {url}\nTo recover without them, add --ignore-backup"
-                    )));
+                        instead = Some(Ahead {
+                            url,
+                            summary: summary(ahead),
+                        });
                     }
-                    (format!("Warning: {text}. They stay at {url} until you delete it.\n"), committed)
+                    (text, committed)
                 }
             }
         }
@@ -86,7 +99,11 @@ pub(super) fn compare(
         state.is_recovered = true;
         state
     });
-    Ok(Comparison { text, origin })
+    Comparison {
+        text,
+        origin,
+        ahead: instead,
+    }
 }
 
 /// The histories of a target that concern this cluster, oldest first.
@@ -106,15 +123,17 @@ fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [Histo
         .max_by_key(|history| !history.snapshots.is_empty())
 }
 
-fn list(url: &str, ours: &[&Survivor], verified: Option<&Bookmark>) -> Result<Histories, String> {
+fn list(url: &str, ours: &[&Assessment], verified: Option<&Bookmark>) -> Result<Histories, String> {
     let target = Target::open(url)?;
     let mut all = History::list_all(&target).map_err(|error| error.to_string())?;
     let own = verified
         .and_then(Bookmark::name)
         .and_then(|name| all.iter().find(|history| history.name == name));
     let own = own.cloned();
-    let cluster = ours.iter().find_map(|survivor| Some(survivor.identity?.0.0));
+    let cluster = ours.iter().find_map(|survivor| Some(survivor.overview.log.identity?.0.0));
     let cluster = cluster.or_else(|| own.as_ref()?.cluster());
+    // If no file names the cluster any more, the operator's URL does.
+    let cluster = cluster.or_else(|| all.iter().rev().find_map(History::cluster));
     // An earlier cluster with the same flags had the same ID.
     let is_earlier = |history: &History| {
         own.as_ref()
@@ -131,19 +150,25 @@ fn list(url: &str, ours: &[&Survivor], verified: Option<&Bookmark>) -> Result<Hi
 
 /// Whether the history has entries that the chosen WAL lacks. Hashes are compared, because a deposed leader's WAL can
 /// be the longer one and still lack what its successor committed.
-fn is_ahead(disk: &DynDisk, history: &History, choice: &Choice<'_>, committed: u64) -> bool {
+fn is_ahead(disk: &DynDisk, history: &History, plan: Option<&Plan>, committed: u64) -> bool {
     let is_in_wal = || {
         let [from, end] = history.last_segment()?.points()?;
-        let all = read_wal(disk, &choice.log?.wal_dir, Some(from.index)).ok()?.1.entries;
-        let same_range = all.iter().filter(|entry| (from.index + 1..=end.index).contains(&entry.index()));
-        Some(end.index == history.tip() && same_range.fold(from, Point::after) == end)
+        let mut point = from;
+        for leg in &plan?.legs {
+            let read = leg.read(disk, point.index, end.index.min(leg.until), &mut |entry| {
+                point = point.after(entry);
+                Ok(())
+            });
+            read.ok()?;
+        }
+        Some(end.index == history.tip() && point == end)
     };
     history.tip() > committed && is_in_wal() != Some(true)
 }
 
 #[cfg(test)]
 mod tests {
-    use backup::object::{Link, Meta, Relation, SnapshotObject};
+    use backup::object::{Link, Meta, Point, Relation, SnapshotObject};
     use backup::{HistoryName, Moment};
 
     use super::*;

@@ -1,99 +1,94 @@
-//! Selects the most up-to-date surviving data, and determines whether acknowledged writes may be lost.
+//! Weighs a plan against the cluster's voters: whether they can resume, and whether acknowledged writes may be lost.
 //!
 //! A write is acknowledged once a quorum of voters has it in their WALs. So a surviving WAL has it, unless the lost
-//! voters are a quorum by themselves. Of two Raft logs, the one that would win an election has every acknowledged write
-//! of the other.
+//! voters are a quorum by themselves.
 
 use api::MemberId;
 use member::cluster::{Member, State};
+use member::internal::assessment::{Assessment, Overview, Plan};
 
-use super::survivor::{EntryId, Survivor, members};
-
-/// The database and the WAL from which to recover, and the state of the voters.
-pub struct Choice<'f> {
-    /// The directory whose database is used.
-    pub database: &'f Survivor,
-    /// The directory whose WAL is replayed onto that database; `None` if only the database is used.
-    pub log: Option<&'f Survivor>,
-    /// The last entry that the recovered database will have applied.
-    pub last_entry: EntryId,
-    /// The membership as of that entry.
+pub struct Choice {
+    pub plan: Plan,
+    /// The membership as of the plan's last entry, or a later one that a file shows.
     pub state: State,
     /// The voters whose directories are intact.
     pub intact: Vec<MemberId>,
+    /// The last index of the most advanced of those.
+    intact_until: u64,
     /// The voters whose WALs are missing, were created again, or not usable to their ends.
     pub lost: Vec<Member>,
-}
-
-fn membership(survivor: &Survivor) -> Option<&State> {
-    survivor.database.as_ref().ok().map(|database| &database.members)
+    /// The highest index that any file shows to have been committed.
+    pub committed: u64,
 }
 
 /// The directories that belong to the same cluster as the first one whose WAL names a cluster ID.
-pub fn same_cluster(found: &[Survivor]) -> Vec<&Survivor> {
-    let cluster = found.iter().find_map(|found| found.identity).map(|(cluster, _)| cluster);
-    let is_ours = |found: &&Survivor| found.identity.is_none_or(|(its_cluster, _)| Some(its_cluster) == cluster);
-    let ours: Vec<&Survivor> = found.iter().filter(is_ours).collect();
-    // Without a WAL there is no cluster ID, so a database is matched by its member IDs.
-    let shares_member = |state: &State| {
-        let mut identified = ours
-            .iter()
-            .filter(|found| found.identity.is_some())
-            .filter_map(|found| membership(found));
-        identified.clone().next().is_none()
-            || identified.any(|other| other.members.keys().any(|id| state.members.contains_key(id)))
+pub fn same_cluster(found: &[Assessment]) -> Vec<&Assessment> {
+    let cluster_of = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
+    let cluster = found.iter().find_map(cluster_of);
+    let identified = found.iter().filter(|found| cluster.is_some() && cluster_of(found) == cluster);
+    let known: Vec<&u64> = identified.flat_map(|found| found.overview.members.members.keys()).collect();
+    let belongs = |found: &&Assessment| match (cluster_of(found), &found.overview.members.members) {
+        (Some(its_cluster), _) => Some(its_cluster) == cluster,
+        // Without a WAL there is no cluster ID, so a database is matched by its member IDs.
+        (None, members) => members.is_empty() || known.is_empty() || known.iter().any(|id| members.contains_key(id)),
     };
-    let belongs = |found: &&Survivor| found.identity.is_some() || membership(found).is_some_and(&shares_member);
-    ours.iter().copied().filter(belongs).collect()
+    found.iter().filter(belongs).collect()
 }
 
-impl<'f> Choice<'f> {
-    /// `None` if no database is intact.
-    pub fn select(found: &[&'f Survivor]) -> Option<Choice<'f>> {
-        let mut best: Option<(EntryId, bool, &Survivor, Option<&Survivor>)> = None;
-        for with_database in found {
-            let Ok(database) = &with_database.database else { continue };
-            let logs = found.iter().filter_map(|found| {
-                let log = found.log.as_ref().ok()?;
-                let fits = log.start_index <= database.last.index && database.last.index <= log.last.index;
-                fits.then_some((log.last, std::ptr::eq(*found, *with_database), Some(*found)))
-            });
-            for (last_entry, is_own, log) in logs.chain([(database.last, true, None)]) {
-                // On a tie, prefer a database with its own WAL to a mix of two members, and otherwise the first.
-                if best.is_none_or(|(best_entry, own, ..)| (last_entry, is_own) > (best_entry, own)) {
-                    best = Some((last_entry, is_own, with_database, log));
-                }
-            }
-        }
-        let (last_entry, _, database, log) = best?;
-        let state = members(database.database.as_ref().ok()?, log.and_then(|log| log.log.as_ref().ok()));
-        let voter = |id: &MemberId| state.members.get(&id.0).is_some_and(|member| !member.is_learner);
-        let voters_where = |predicate: fn(&Survivor, EntryId) -> bool| {
-            let mut ids: Vec<MemberId> = found
-                .iter()
-                .filter(|found| predicate(found, last_entry) && !found.was_emptied(&state))
-                .filter_map(|found| found.member())
-                .collect();
-            ids.retain(voter);
-            ids.sort_unstable();
-            ids.dedup();
-            ids
+/// The membership in the directory that has got furthest, whether or not its data is usable.
+pub fn latest_members(found: &[&Assessment]) -> State {
+    let known = found
+        .iter()
+        .map(|found| &found.overview)
+        .filter(|found| !found.members.members.is_empty());
+    known
+        .max_by_key(|found| found.committed)
+        .map(|found| found.members.clone())
+        .unwrap_or_default()
+}
+
+/// Whether a member has run according to `state`, but its WAL has only the entries of a bootstrap or a restore. Such a
+/// directory was created again after a loss, so it says nothing about the writes that the member acknowledged.
+pub fn was_emptied(found: &Overview, state: &State) -> bool {
+    let member = found.member().and_then(|id| state.members.get(&id.0));
+    member.is_some_and(|member| !member.client_urls.is_empty()) && found.log.last.term <= 1
+}
+
+impl Choice {
+    pub fn new(plan: Plan, found: &[&Assessment]) -> Choice {
+        let committed = found.iter().map(|found| found.overview.committed).max().unwrap_or(0);
+        let state = if committed > plan.last.index {
+            latest_members(found)
+        } else {
+            plan.members()
         };
-        let intact = voters_where(|found, _| found.is_intact());
-        let with_usable_wal =
-            voters_where(|found, last_entry| found.log.as_ref().is_ok_and(|log| log.last <= last_entry));
+        let is_voter = |id: MemberId| state.members.get(&id.0).is_some_and(|member| !member.is_learner);
+        let voters = found
+            .iter()
+            .filter(|found| found.overview.member().is_some_and(is_voter) && !was_emptied(&found.overview, &state));
+        let intact = voters.clone().filter(|found| found.is_intact()).map(|found| &found.overview);
+        let mut ids: Vec<MemberId> = intact.clone().filter_map(Overview::member).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let is_covered =
+            |found: &&Overview| found.log.has_end && !found.has_lost_entries() && found.log.last <= plan.last;
+        let covered: Vec<MemberId> = voters
+            .map(|found| &found.overview)
+            .filter(is_covered)
+            .filter_map(Overview::member)
+            .collect();
         let lost = state
             .members
             .values()
-            .filter(|member| !member.is_learner && !with_usable_wal.contains(&member.id()));
-        Some(Choice {
+            .filter(|member| !member.is_learner && !covered.contains(&member.id()));
+        Choice {
             lost: lost.cloned().collect(),
-            database,
-            log,
-            last_entry,
-            intact,
+            intact: ids,
+            intact_until: intact.map(|found| found.log.last.index).max().unwrap_or(0),
+            committed,
+            plan,
             state,
-        })
+        }
     }
 
     pub fn voters(&self) -> usize {
@@ -104,13 +99,13 @@ impl<'f> Choice<'f> {
         self.voters() / 2 + 1
     }
 
-    /// Whether the intact members can resume as the original cluster.
+    /// Whether the intact members can resume as the original cluster, with every committed entry.
     pub fn has_quorum(&self) -> bool {
-        self.intact.len() >= self.quorum()
+        self.intact.len() >= self.quorum() && self.intact_until >= self.committed
     }
 
-    /// Whether the lost voters are a quorum, and so may have committed writes that no survivor has.
+    /// Whether a committed entry is out of reach, or the lost voters are a quorum that may have committed more.
     pub fn may_have_lost_writes(&self) -> bool {
-        self.lost.len() >= self.quorum()
+        self.committed > self.plan.last.index || self.lost.len() >= self.quorum()
     }
 }

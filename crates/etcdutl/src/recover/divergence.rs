@@ -1,49 +1,55 @@
 //! Whether data directories with one cluster ID hold one history. Members that restart on empty disks begin a second
 //! one under the same IDs, and starting them all would let the empty one win.
 
+use member::internal::assessment::{Assessment, Run};
+
 use super::choice::Choice;
-use super::survivor::{Survivor, WalSummary};
 
 /// Returns the evidence, if any, that these directories hold different histories.
-pub fn find(found: &[&Survivor], choice: &Choice<'_>) -> Option<String> {
-    let logs: Vec<(&Survivor, &WalSummary)> =
-        found.iter().filter_map(|found| Some((*found, found.log.as_ref().ok()?))).collect();
-    for (first, second) in logs.iter().flat_map(|first| logs.iter().map(move |second| (first, second))) {
-        if let Some(index) = conflict(first.1, second.1) {
-            let (first, second) = (first.0.dir.display(), second.0.dir.display());
-            return Some(format!("{first} and {second} have different entries at Raft index {index}"));
+pub fn find(found: &[&Assessment], choice: &Choice) -> Option<String> {
+    let dir = |found: &Assessment| found.overview.config.data_dir.display().to_string();
+    let runs = found
+        .iter()
+        .flat_map(|found| found.overview.log.runs.iter().map(move |run| (*found, run)));
+    for (first, second) in runs.clone().flat_map(|first| runs.clone().map(move |second| (first, second))) {
+        if !std::ptr::eq(first.0, second.0)
+            && let Some(index) = conflict(first.1, second.1)
+        {
+            return Some(format!(
+                "{} and {} have different entries at Raft index {index}",
+                dir(first.0),
+                dir(second.0)
+            ));
         }
     }
-    // A committed entry is in the WAL of a quorum. So no quorum can lack it.
-    let (furthest, log) = logs.iter().max_by_key(|(_, log)| log.committed)?;
-    let is_voter = |id: &api::MemberId| choice.state.members.get(&id.0).is_some_and(|member| !member.is_learner);
-    let lacks = |id: &api::MemberId| {
-        logs.iter()
-            .filter(|(found, _)| found.member() == Some(*id))
-            .all(|(_, own)| own.last.index < log.committed)
-    };
-    let mut lacking: Vec<_> = logs
+    // A committed entry is in the WAL of a quorum. So no quorum can lack it, unless damage explains that.
+    let intact = found
         .iter()
-        .filter_map(|(found, _)| found.member())
-        .filter(is_voter)
-        .filter(lacks)
-        .collect();
-    lacking.sort_unstable();
-    lacking.dedup();
-    (lacking.len() >= choice.quorum()).then(|| {
-        let (dir, index) = (furthest.dir.display(), log.committed);
-        format!("{dir} has committed Raft index {index}, which a quorum of the other directories lacks")
+        .filter(|found| found.is_intact() && found.overview.log.damage.is_none());
+    let furthest = intact.clone().max_by_key(|found| found.overview.committed)?;
+    let committed = furthest.overview.committed;
+    let lacking = choice.state.members.values().filter(|member| {
+        let own = intact.clone().filter(|found| found.overview.member() == Some(member.id()));
+        !member.is_learner
+            && own
+                .map(|found| found.overview.log.last.index)
+                .max()
+                .is_some_and(|last| last < committed)
+    });
+    (lacking.count() >= choice.quorum()).then(|| {
+        format!(
+            "{} has committed Raft index {committed}, which a quorum of the other directories lacks",
+            dir(furthest)
+        )
     })
 }
 
-/// An index at which Raft does not allow these two logs to differ, but they do.
-fn conflict(first: &WalSummary, second: &WalSummary) -> Option<u64> {
-    (first.start_index.max(second.start_index) + 1..=first.last.index.min(second.last.index)).find(|index| {
-        let entry = |log: &WalSummary| log.digests.get((index - log.start_index - 1) as usize).copied();
-        let differs = entry(first).zip(entry(second)).filter(|(first, second)| first != second);
+/// An index at which Raft does not allow these two runs to differ, but they do.
+fn conflict(first: &Run, second: &Run) -> Option<u64> {
+    (first.start.max(second.start) + 1..=first.last().index.min(second.last().index)).find(|index| {
+        let differs = first.digest(*index).zip(second.digest(*index)).filter(|(one, other)| one != other);
         // A term has one leader, and a later leader has every committed entry.
-        differs.is_some_and(|((first_term, _), (second_term, _))| {
-            first_term == second_term || (*index <= first.committed && second_term > first_term)
-        })
+        differs
+            .is_some_and(|(one, other)| one.term == other.term || (*index <= first.committed && other.term > one.term))
     })
 }

@@ -26,7 +26,7 @@ use crate::recover::SurvivingData;
 use crate::{Failure, files};
 
 pub use crate::backup::Until;
-pub(crate) use copy::{copy, hash};
+pub(crate) use copy::hash;
 pub use database::Ready;
 use identity::Identity;
 

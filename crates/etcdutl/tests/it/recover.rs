@@ -293,7 +293,7 @@ fn torn_write_drops_only_the_last_entry() {
 }
 
 #[test]
-fn corrupt_wal_falls_back_to_the_database() {
+fn a_corrupt_wal_is_replayed_up_to_the_damage() {
     let cluster = Cluster::new(3, "a");
     cluster.put(0, 4);
     corrupt(&cluster.wal_segment(0), b"new 1");
@@ -301,13 +301,33 @@ fn corrupt_wal_falls_back_to_the_database() {
     assert_contains(
         &report,
         &[
-            "WAL       not usable",
-            "The database in",
-            "most up to date: it reaches Raft index 3",
+            "WAL       damaged",
+            "most up to date: it reaches Raft index 4",
             "Possible data loss",
+            "up to index 7 were committed",
         ],
     );
-    assert_eq!(cluster.recovered_keys(), 0);
+    assert_eq!(cluster.recovered_keys(), 1);
+}
+
+#[test]
+fn two_corrupt_wals_fill_each_others_holes() {
+    let cluster = Cluster::new(3, "a");
+    for (member, key) in [(0, b"new 1"), (1, b"new 4")] {
+        cluster.put(member, 7);
+        corrupt(&cluster.wal_segment(member), key);
+    }
+    assert_contains(&cluster.recover(&[0, 1]).unwrap(), &["No acknowledged write is lost"]);
+    assert_eq!(cluster.recovered_keys(), 7);
+}
+
+#[test]
+fn a_rolled_back_quorum_does_not_outweigh_a_longer_wal() {
+    let cluster = Cluster::new(3, "a");
+    cluster.put(0, 4);
+    fs::remove_file(cluster.database(0)).unwrap();
+    cluster.recover(&[0, 1, 2]).unwrap();
+    assert_eq!(cluster.recovered_keys(), 4);
 }
 
 #[test]
@@ -326,6 +346,8 @@ fn wal_is_replayed_onto_another_members_database() {
     );
     assert_eq!(cluster.recovered_keys(), 4);
     let without_database = Cluster::new(3, "a");
+    // The restored keys are in no entry, so the WAL must not be replayed onto an empty database.
+    without_database.put(0, 1);
     fs::remove_file(without_database.database(0)).unwrap();
     assert_refused(
         without_database.recover(&[0]),

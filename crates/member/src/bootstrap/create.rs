@@ -9,14 +9,12 @@ use prost::Message;
 use wal::{Opened, Wal, WalBatch};
 use world::{DynDisk, OpenMode};
 
-use super::damage::NEXT_STEP;
 use super::database::{Database, exists};
 use super::initial::{
     check_not_bootstrapped, check_not_restored, check_still_member, find_local_member, initial_members,
 };
-use super::{Config, OpenError, Unconfirmed, lost, refuse};
+use super::{Config, OpenError, Unconfirmed, refuse};
 use crate::cluster::{Member, MemberChange, id};
-use crate::repair::Evidence;
 
 const NO_INITIAL_CLUSTER: &str = "the first startup was interrupted, and needs --initial-cluster to continue";
 
@@ -39,21 +37,8 @@ struct InitialMembership {
 ///
 /// [`finish`] adds the first entries of a new cluster, also after a power loss between the two calls. A joining
 /// member's WAL stays empty until the leader replicates to it.
-pub(super) fn new_wal(disk: &DynDisk, config: &Config, database: &Database) -> Result<Vec<Member>, OpenError> {
+pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, OpenError> {
     check_wal_dir(disk, config)?;
-    let applied = database.backend.consistent_index().0;
-    if applied > 0 {
-        return lost(
-            Evidence::Wal,
-            format!(
-                "{} has applied Raft entries up to index {applied}, but there is no WAL in {}: writes acknowledged after the \
-             database's last commit would be lost. Put the WAL back, or point --wal-dir to it. If it is \
-             lost: {NEXT_STEP}",
-                config.db_path().display(),
-                config.wal_dir().display(),
-            ),
-        );
-    }
     let InitialMembership { own, cluster, members } = if joins(config) { join(config)? } else { new_cluster(config)? };
     // An operator may have emptied only `snap` and the WAL. The old files' quarantine is not the new member's.
     let files = config.repair_files(disk);
@@ -78,7 +63,7 @@ fn joins(config: &Config) -> bool {
 }
 
 /// Rejects a WAL directory that holds a member's data, and a second WAL for a member that already has one.
-fn check_wal_dir(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+pub(super) fn check_wal_dir(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let wal_dir = config.wal_dir();
     if holds_data(disk, &wal_dir)? {
         return refuse(format!(

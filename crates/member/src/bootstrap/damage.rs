@@ -10,26 +10,29 @@ use crate::cluster::LoadError;
 use crate::repair::{Evidence, Quarantine};
 use crate::replicate::StartError;
 
-/// A damaged directory cannot be trusted to tell whether there are other members. So this advice covers both a cluster
-/// and a single member.
-pub(super) const NEXT_STEP: &str = "while the other members have a quorum, move this member's data aside and \
+/// For callers that have only the error. [`super::assessment`] gives the commands for a particular directory.
+const NEXT_STEP: &str = "while the other members have a quorum, move this member's data aside and \
     replace it (etcdctl member replace); restoring it alone would make it diverge. If it is the only member, or the \
     quorum is lost for good, stop all members, then run etcdutl recover, or restore all of them from one snapshot or \
     backup";
 
 impl OpenError {
-    /// The next step, if the error shows damaged data. The texts of `Refused` and `Lost` include their own.
+    /// The next step, if the error shows damaged data.
     pub fn advice(&self) -> Option<&'static str> {
-        if self.evidence().is_some() && !matches!(self, OpenError::Lost(..)) {
-            Some(NEXT_STEP)
-        } else {
-            None
-        }
+        self.evidence().map(|_| NEXT_STEP)
     }
 
     /// The damage that the error shows, if any.
     pub fn quarantine(&self) -> Option<Quarantine> {
         self.evidence().map(|evidence| Quarantine::new(evidence, self))
+    }
+
+    /// Whether the database may be sound, and only differ from its checksums.
+    pub(super) fn contradicts_checksums(&self) -> bool {
+        let (OpenError::Backend(error) | OpenError::Store(MvccError::Backend(error))) = self else {
+            return false;
+        };
+        matches!(error, BackendError::Damaged(_) | BackendError::MissingBucket(_))
     }
 
     /// Whether the disk has failed to read a file.
@@ -83,10 +86,7 @@ pub(super) fn check_wal_is_trusted(disk: &DynDisk, config: &Config) -> Result<Op
             evidence: Evidence::Wal,
             detail,
             ..
-        }) => lost(
-            Evidence::Wal,
-            format!("this member's WAL was found damaged ({detail}). Next step: {NEXT_STEP}"),
-        ),
+        }) => lost(Evidence::Wal, format!("this member's WAL was found damaged ({detail})")),
         recorded => Ok(recorded),
     }
 }

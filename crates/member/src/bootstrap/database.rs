@@ -1,20 +1,18 @@
-//! Opens the database at startup: picks the file, checks its version, and loads its contents.
+//! Opens the database at startup: checks its version, and loads its contents.
 
 use std::path::Path;
-use std::time::Duration;
 
 use backend::{Backend, Batch, Bucket, Checksums, Committer, Options, schema};
 use mvcc::{LeaseSink, Store, StoreOptions, Writer};
 use world::recovery::{RecoveryPath, mark};
 use world::{DynDisk, OpenMode};
 
-use super::damage::NEXT_STEP;
-use super::{Config, Note, OpenError, lost, second_wal, wal_scan};
+use super::{Config, Note, OpenError, lost};
 use crate::alarms::Alarms;
 use crate::auth::Auth;
 use crate::cluster::{self, State, store as cluster_store};
 use crate::database::{self, DatabaseFile};
-use crate::lessor::LeaseWriter;
+use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::limits::SYNCED_CHECKSUMS_FACTOR;
 use crate::repair::Evidence;
 
@@ -34,126 +32,24 @@ pub(super) struct Database {
     pending: Batch,
 }
 
-/// What startup knows before it opens the database.
-pub(super) struct Preconditions {
-    pub had_wal: bool,
-    /// The page cache is known to equal the disk.
-    pub is_settled: bool,
-    pub is_quarantined: bool,
+/// The contents of a database, in memory.
+pub(super) struct Loaded {
+    pub store: Store,
+    pub writer: Writer,
+    pub lessor: Lessor,
+    pub leases: LeaseWriter,
+    pub alarms: Alarms,
+    pub auth: Auth,
 }
 
-/// Opens the database and reads the WAL. Completes an interrupted snapshot install if the WAL records that snapshot.
-pub(super) fn open(
-    disk: &DynDisk,
-    config: &Config,
-    Preconditions {
-        had_wal,
-        is_settled,
-        is_quarantined,
-    }: Preconditions,
-    notes: &mut Vec<Note>,
-) -> Result<(Database, wal_scan::WalScan), OpenError> {
-    let mut file = file(disk, config);
-    file.options.settled = is_settled;
-    // A forced cluster writes to the WAL before the keys are read, so a corrupt database must be found earlier.
-    file.options.reads_keys = !config.force_new_cluster;
-    if (is_quarantined || config.force_new_cluster)
-        && let Some(checksums) = &mut file.options.checksums
-    {
-        checksums.outlines_from = u64::MAX;
-    }
-    let path = file.path();
-    // Lock the database first, so that the WAL is not read while another process is running.
-    let held = if is_nonempty(disk, &path)? { Some(open_file(&file)?) } else { None };
-    let found = if had_wal {
-        if let Some(held) = &held {
-            // This comes first, because a WAL that does not fit the database would count as damage, and start a repair.
-            second_wal::check(disk, config, held.backend.consistent_index())?;
-        }
-        wal_scan::WalScan::read(disk, config, is_settled)?
-    } else {
-        wal_scan::WalScan::default()
-    };
-    let snapshot_index = found.snapshot.index();
-    // The clean-stop record does not cover a received database.
-    file.options.settled = false;
-    let received = file.received(snapshot_index);
-    let opened = match held {
-        Some(opened) => opened,
-        // Fail without creating an empty database, so that the directory stays unchanged.
-        None if snapshot_index > 0 && !exists(disk, &received)? => {
-            return lost(Evidence::Database, missing_for_snapshot(&path, &received, snapshot_index));
-        }
-        None => {
-            if had_wal {
-                mark(RecoveryPath::DatabaseMissing);
-                notes.push(Note::DatabaseMissing);
-            }
-            open_file(&file)?
-        }
-    };
-    let OpenFile { backend, committer } = finish_install(disk, &file, opened, snapshot_index, notes)?;
-    let mut database = Database::of(backend, committer, &path)?;
-    database.init_auth_revision()?;
-    Ok((database, found))
-}
-
-/// A member can crash after its WAL has recorded a leader's snapshot, but before the received database has replaced its
-/// own. `opened` then ends before `snapshot_index`, and this completes the swap. Returns the database to use.
-fn finish_install(
-    disk: &DynDisk,
-    file: &DatabaseFile,
-    opened: OpenFile,
-    snapshot_index: u64,
-    notes: &mut Vec<Note>,
-) -> Result<OpenFile, OpenError> {
-    let held = opened.backend.consistent_index().0;
-    if held >= snapshot_index {
-        return Ok(opened);
-    }
-    let path = file.path();
-    let received = file.received(snapshot_index);
-    if !exists(disk, &received)? {
-        return lost(
-            Evidence::Database,
-            format!(
-                "{} ends at raft index {held}, {}",
-                path.display(),
-                missing_for_snapshot(&path, &received, snapshot_index)
-            ),
-        );
-    }
-    drop(opened);
-    let disk_error = |error| OpenError::Disk {
-        path: received.clone(),
-        error,
-    };
+/// Completes an interrupted snapshot install: a member can crash after its WAL has recorded a leader's snapshot, but
+/// before the received database has replaced its own.
+pub(super) fn finish_install(file: &DatabaseFile, index: u64, notes: &mut Vec<Note>) -> Result<(), OpenError> {
     mark(RecoveryPath::SwapFinished);
-    file.take_received(snapshot_index).map_err(disk_error)?;
-    notes.push(Note::DatabaseSwapped { index: snapshot_index });
-    let opened = open_file(file)?;
-    let held = opened.backend.consistent_index().0;
-    if held < snapshot_index {
-        return lost(
-            Evidence::Database,
-            format!(
-                "the received database {} has applied entries only up to index {held}, but the WAL starts after index \
-                 {snapshot_index}. Next step: {NEXT_STEP}",
-                path.display()
-            ),
-        );
-    }
-    Ok(opened)
-}
-
-fn missing_for_snapshot(db: &Path, received: &Path, index: u64) -> String {
-    format!(
-        "failed to recover v3 backend from snapshot: failed to find database snapshot file (snap: snapshot file \
-         doesn't exist): the WAL starts after the snapshot at index {index}, and neither {} nor {} holds that \
-         snapshot's data. Put one of them back. If both are lost: {NEXT_STEP}",
-        db.display(),
-        received.display()
-    )
+    let path = file.received(index);
+    file.take_received(index).map_err(|error| OpenError::Disk { path, error })?;
+    notes.push(Note::DatabaseSwapped { index });
+    Ok(())
 }
 
 pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
@@ -164,7 +60,7 @@ pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
 }
 
 /// Whether the file exists and is not empty. A crash can leave an empty file before the first write.
-fn is_nonempty(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
+pub(super) fn is_nonempty(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
     if !exists(disk, path)? {
         return Ok(false);
     }
@@ -201,21 +97,41 @@ pub(super) fn file(disk: &DynDisk, config: &Config) -> DatabaseFile {
     }
 }
 
-/// An open database whose contents are not loaded yet.
-struct OpenFile {
-    backend: Backend,
-    committer: Committer,
-}
-
-fn open_file(file: &DatabaseFile) -> Result<OpenFile, OpenError> {
-    match file.open() {
-        Ok((backend, committer)) => Ok(OpenFile { backend, committer }),
-        Err(error) if error.is_locked() => Err(OpenError::DatabaseLocked(file.path())),
-        Err(error) => Err(error.into()),
-    }
-}
-
 impl Database {
+    /// Opens the file, or creates an empty one, unless `options` are read-only.
+    pub fn open(disk: &DynDisk, path: &Path, options: Options) -> Result<Database, OpenError> {
+        match Backend::open(disk, path, options) {
+            Ok((backend, committer)) => Database::of(backend, committer, path),
+            Err(error) if error.is_locked() => Err(OpenError::DatabaseLocked(path.to_owned())),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads all that a member keeps in memory. That verifies the file, unless the checksum file replaces the scan.
+    pub fn load(&mut self, disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<Loaded, OpenError> {
+        self.init_auth_revision()?;
+        let lessor = Lessor::new(LessorConfig {
+            min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
+            checkpoints: config.lease_checkpoint,
+            revoke_retry: config.request_timeout(),
+        });
+        let mut leases = LeaseWriter::new(lessor.clone());
+        let opened = self.open_store(config, &mut leases, notes);
+        self.check_readable(disk, config)?;
+        let (store, writer) = opened?;
+        let (view, alarms) = (self.backend.view(), Alarms::new());
+        alarms.replace(&schema::read_alarms(&view)?);
+        let auth = Auth::new(schema::read_auth(&view)?, config.auth_token_ttl);
+        Ok(Loaded {
+            store,
+            writer,
+            lessor,
+            leases,
+            alarms,
+            auth,
+        })
+    }
+
     /// Loads the membership, and checks that this version supports the database. `path` is for the error message.
     pub fn of(backend: Backend, committer: Committer, path: &Path) -> Result<Database, OpenError> {
         let state = cluster::load(&backend.view())?;
@@ -243,7 +159,7 @@ impl Database {
     }
 
     /// Loads the leases, then builds the key index and attaches the keys to their leases.
-    pub fn open_store(
+    fn open_store(
         &mut self,
         config: &Config,
         leases: &mut LeaseWriter,
@@ -270,28 +186,13 @@ impl Database {
     }
 
     /// An unreadable page reads as zeros. Checksums that were computed from the file would make those pass for data.
-    pub fn check_readable(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
+    fn check_readable(&self, disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
         match self.backend.read_error() {
             Some(error) if self.backend.rebuilt_checksums().is_some() || !config.repair_files(disk).is_verified() => {
-                lost(
-                    Evidence::Database,
-                    format!("{}: {error}. Next step: {NEXT_STEP}", config.db_path().display()),
-                )
+                lost(Evidence::Database, format!("{}: {error}", config.db_path().display()))
             }
             _ => Ok(()),
         }
-    }
-
-    /// Loads the auth store.
-    pub fn auth(&self, token_ttl: Duration) -> Result<Auth, OpenError> {
-        Ok(Auth::new(schema::read_auth(&self.backend.view())?, token_ttl))
-    }
-
-    /// Loads the active alarms.
-    pub fn alarms(&self) -> Result<Alarms, OpenError> {
-        let alarms = Alarms::new();
-        alarms.replace(&schema::read_alarms(&self.backend.view())?);
-        Ok(alarms)
     }
 }
 

@@ -3,6 +3,7 @@
 //! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
 //! hang, or start with acknowledged writes lost, startup fails with advice.
 
+pub(crate) mod assessment;
 mod clean_stop;
 mod config;
 mod create;
@@ -16,6 +17,7 @@ pub mod offline;
 pub mod repair;
 mod replay;
 pub mod restore;
+pub(crate) mod salvage;
 mod second_wal;
 mod v2;
 mod wal_scan;
@@ -25,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::pb::etcdserverpb::Metadata;
+use api::pb::walpb;
 use api::{ClusterId, MemberId, RaftIndex, Term};
 use prost::Message;
 use wal::{SnapError, Wal, WalError, snap};
@@ -37,13 +40,15 @@ use crate::cluster::{Cluster, LoadError, Member};
 use crate::database::{DatabaseFile, UnsupportedDatabase};
 use crate::duties::{Duties, DutiesConfig};
 use crate::handles::Handles;
-use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
+use crate::lessor::Lessor;
 use crate::propose::RequestIds;
 use crate::quota::Quota;
-use crate::repair::{Evidence, Quarantine};
+use crate::repair::Evidence;
 use crate::replicate::Start;
 use crate::stats::Progress;
-use database::Database;
+use assessment::start::Fitting;
+use database::{Database, Loaded};
+use wal_scan::WalScan;
 use world::recovery::{RecoveryPath, mark};
 
 pub use crate::deprecated::bootstrap::*;
@@ -231,10 +236,10 @@ fn lost<T>(evidence: Evidence, text: String) -> Result<T, OpenError> {
     Err(OpenError::Lost(evidence, text))
 }
 
-fn ids_of(log: &wal::Opened) -> Result<(MemberId, ClusterId), OpenError> {
-    match Metadata::decode(log.metadata.clone()) {
+fn ids_of(metadata: &[u8]) -> Result<(MemberId, ClusterId), OpenError> {
+    match Metadata::decode(metadata) {
         Ok(metadata) => Ok((MemberId(metadata.node_id()), ClusterId(metadata.cluster_id()))),
-        Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}. Next step: {}", damage::NEXT_STEP)),
+        Err(error) => lost(Evidence::Wal, format!("WAL metadata: {error}")),
     }
 }
 
@@ -242,44 +247,63 @@ fn ids_of(log: &wal::Opened) -> Result<(MemberId, ClusterId), OpenError> {
 /// jitter. `now` is the time since the process started, on the clock that all later calls use.
 ///
 /// # Errors
-/// See [`OpenError`]. A database that another process has locked is not modified.
+/// See [`OpenError`]. Data that is damaged, or that another process has locked, is not modified.
 pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Result<Opened, OpenError> {
     let mut notes = Vec::new();
-    prepare_dirs(disk, config, &mut notes)?;
-    let quarantine = damage::check_wal_is_trusted(disk, config)?;
-    let had_wal = wal::exists(disk, &config.wal_dir())?;
-    let (mut database, scan) = open_database(disk, config, had_wal, quarantine, unix_ms, &mut notes)?;
-    let mut initial_peers = Vec::new();
-    if !had_wal {
-        sync_dirs(disk, config)?;
-        initial_peers = create::new_wal(disk, config, &database)?;
-        notes.push(Note::Created);
+    prepare_dirs(disk, config)?;
+    let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
+    let (mut database, scan) = open_database(disk, config, clean_stop.is_proven(), unix_ms, &mut notes)?;
+    if let Some(scan) = &scan {
+        v2::reconcile(
+            disk,
+            config,
+            scan.scanned.content()?.entries,
+            &scan.snapshot,
+            &mut database,
+            &mut notes,
+        )?;
     }
-    let snapshot = scan.snapshot.clone();
-    let mut log = scan.open(disk, config)?;
+    let loaded = database.load(disk, config, &mut notes)?;
+    // The stored data has passed all checks, so its files may change from here on.
+    clean_stop.withdraw()?;
+    let leftovers = snap::remove_leftovers(disk, &config.snap_dir())?;
+    notes.extend(leftovers.into_iter().map(|name| Note::Swept(config.snap_dir().join(name))));
+    let (had_wal, mut initial_peers) = (scan.is_some(), Vec::new());
+    let (snapshot, mut log) = match scan {
+        Some(scan) => (scan.snapshot.clone(), scan.open(config)?),
+        None => {
+            sync_dirs(disk, config)?;
+            initial_peers = create::new_wal(disk, config)?;
+            notes.push(Note::Created);
+            let start = walpb::Snapshot::default();
+            (start.clone(), Wal::open_with(disk, &config.wal_dir(), &start, config.wal_options)?)
+        }
+    };
     notes.extend(log.repaired.take().map(Note::LogRepaired));
-    let (member_id, cluster_id) = ids_of(&log)?;
+    let (member_id, cluster_id) = ids_of(&log.metadata)?;
     if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         mark(RecoveryPath::FirstStartCutOff);
     }
     create::finish(config, &mut log, member_id, cluster_id, &database)?;
-    replay::check_complete(config, &log, &snapshot, &database)?;
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
         // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
         // first-contact check is only for an initial member that has done neither.
         Unconfirmed::new(disk, config).remove().map_err(config.disk_error())?;
     }
-    v2::reconcile(disk, config, &log.entries, &snapshot, &mut database, &mut notes)?;
     if config.force_new_cluster && had_wal {
         force::new_cluster(config, &mut log, &database, cluster_id, member_id, &mut notes)?;
     }
-    let members_at_commit = replay::check(config, &log, &database, member_id)?.members.len();
+    let (committed, applied) = (
+        replay::committed(&log.entries, &log.hard_state),
+        database.backend.consistent_index(),
+    );
+    let members_at_commit = replay::membership(config, committed, applied.0, &database)?.members.len();
     let ids = Arc::new(RequestIds::new(member_id, unix_ms));
     let start = Start {
         member: member_id,
         hard_state: log.hard_state,
         entries: log.entries,
-        applied: database.backend.consistent_index(),
+        applied,
         snapshot: (RaftIndex(snapshot.index.unwrap_or(0)), Term(snapshot.term.unwrap_or(0))),
         // As of the consistent index: the applier skips the changes up to it, and replays later ones
         // (`docs/internals/data-directory.md#startup`).
@@ -297,32 +321,49 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let cluster = Cluster::new(cluster_id, member_id, database.state.clone());
     let recovered = Recovered {
         file: database::file(disk, config),
+        loaded,
         start,
         cluster,
         initial_peers,
         members_at_commit,
     };
-    assemble(config, now, database, log.wal, recovered, ids, notes)
+    Ok(assemble(config, now, database, log.wal, recovered, ids, notes))
 }
 
-/// Opens the database and reads the WAL. Then withdraws the clean-stop record, and updates the recorded quarantine.
+/// Opens the database that fits the WAL, and updates the recorded quarantine. `is_settled` says that the page cache is
+/// known to equal the disk.
 fn open_database(
     disk: &DynDisk,
     config: &Config,
-    had_wal: bool,
-    quarantine: Option<Quarantine>,
+    is_settled: bool,
     unix_ms: u64,
     notes: &mut Vec<Note>,
-) -> Result<(Database, wal_scan::WalScan), OpenError> {
-    let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
-    let is_settled = had_wal && clean_stop.is_proven();
-    let preconditions = database::Preconditions {
-        had_wal,
-        is_settled,
-        is_quarantined: quarantine.is_some(),
+) -> Result<(Database, Option<WalScan>), OpenError> {
+    let quarantine = damage::check_wal_is_trusted(disk, config)?;
+    let mut file = database::file(disk, config);
+    file.options.settled = is_settled;
+    file.options.reads_keys = true;
+    // A forced cluster removes the members that could repair this one.
+    if (quarantine.is_some() || config.force_new_cluster)
+        && let Some(checksums) = &mut file.options.checksums
+    {
+        checksums.outlines_from = u64::MAX;
+    }
+    let (fitting, scan) = assessment::start::examine(config, &file)?;
+    // The clean-stop record covers no other database.
+    file.options.settled = false;
+    let open = || Database::open(disk, &file.path(), file.options.clone());
+    let database = match fitting {
+        Fitting::Stored(database) => *database,
+        Fitting::Received(index) => database::finish_install(&file, index, notes).and_then(|()| open())?,
+        Fitting::Empty => {
+            if scan.is_some() {
+                mark(RecoveryPath::DatabaseMissing);
+                notes.push(Note::DatabaseMissing);
+            }
+            open()?
+        }
     };
-    let (database, scan) = database::open(disk, config, preconditions, notes)?;
-    clean_stop.withdraw()?;
     if let Some(mut quarantine) = quarantine.filter(|it| !it.is_distrusted && database.backend.lacks_checksums()) {
         // This member is quarantined and has lost its checksums. New ones are computed from the damaged file, so the
         // damage would pass them. The distrust must therefore be durable before they are.
@@ -342,35 +383,37 @@ fn open_database(
 /// The state that startup has recovered from the WAL and the database.
 struct Recovered {
     file: DatabaseFile,
+    loaded: Loaded,
     start: Start,
     cluster: Cluster,
     initial_peers: Vec<Member>,
     members_at_commit: usize,
 }
 
-/// Loads the store, and builds the state machines from the recovered state.
+/// Builds the state machines from the recovered state.
 fn assemble(
     config: &Config,
     now: Duration,
-    mut database: Database,
+    database: Database,
     wal: Wal,
     recovered: Recovered,
     ids: Arc<RequestIds>,
-    mut notes: Vec<Note>,
-) -> Result<Opened, OpenError> {
+    notes: Vec<Note>,
+) -> Opened {
     let cluster = recovered.cluster;
     let progress = Arc::new(Progress::default());
-    let lessor = Lessor::new(lessor_config(config));
-    let mut leases = LeaseWriter::new(lessor.clone());
-    let opened = database.open_store(config, &mut leases, &mut notes);
-    database.check_readable(&recovered.file.disk, config)?;
-    let (store, mut writer) = opened?;
+    let Loaded {
+        store,
+        mut writer,
+        lessor,
+        leases,
+        alarms,
+        auth,
+    } = recovered.loaded;
     let unfinished_compaction = writer.resume_compaction();
     if unfinished_compaction.is_some() {
         mark(RecoveryPath::CompactionResumed);
     }
-    let alarms = database.alarms()?;
-    let auth = database.auth(config.auth_token_ttl)?;
     let quota = Quota::new(config.quota_backend_bytes);
     let applier = Applier::new(Parts {
         writer,
@@ -393,7 +436,7 @@ fn assemble(
         started: now,
     });
     let duties = duties_config(config, now);
-    Ok(Opened {
+    Opened {
         auth: auth.clone(),
         member_id: cluster.local_id(),
         cluster_id: cluster.cluster_id(),
@@ -414,14 +457,6 @@ fn assemble(
         progress,
         unfinished_compaction,
         notes,
-    })
-}
-
-fn lessor_config(config: &Config) -> LessorConfig {
-    LessorConfig {
-        min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
-        checkpoints: config.lease_checkpoint,
-        revoke_retry: config.request_timeout(),
     }
 }
 
@@ -463,7 +498,7 @@ pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
     }
 }
 
-fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Result<(), OpenError> {
+fn prepare_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
     let disk_error = |path: PathBuf| move |error| OpenError::Disk { path, error };
     let proxy = config.data_dir.join("proxy");
     if disk.exists(&proxy).unwrap_or(false)
@@ -480,8 +515,6 @@ fn prepare_dirs(disk: &DynDisk, config: &Config, notes: &mut Vec<Note>) -> Resul
     if let Some(parent) = config.wal_dir().parent() {
         create_dir_durably(disk, parent)?;
     }
-    let leftovers = snap::remove_leftovers(disk, &snap_dir)?;
-    notes.extend(leftovers.into_iter().map(|name| Note::Swept(snap_dir.join(name))));
     Ok(())
 }
 

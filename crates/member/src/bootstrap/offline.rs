@@ -1,4 +1,4 @@
-//! Applies Raft entries to a database offline, to restore a backup.
+//! Applies Raft entries to a database offline, to restore a backup or to salvage a WAL.
 //!
 //! It uses the same applier as a running member, but has no WAL, no peers and no waiting callers.
 
@@ -12,13 +12,12 @@ use backend::{Backend, Committer, Options};
 use mvcc::{Step, Store};
 use world::DynDisk;
 
-use super::database::Database;
+use super::database::{Database, Loaded};
 use super::{Config, OpenError};
 use crate::apply::{Applier, ApplyError, ApplyOutcome, Parts};
 use crate::cluster::Cluster;
 use crate::database::DatabaseFile;
 use crate::entry::Committed;
-use crate::lessor::{LeaseWriter, Lessor, LessorConfig};
 use crate::propose::RequestIds;
 use crate::quota::Quota;
 use crate::stats::Progress;
@@ -43,7 +42,7 @@ impl OfflineApplier {
     /// # Errors
     /// `OpenError`.
     pub fn open(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
-        OfflineApplier::open_with(disk, path, false)
+        OfflineApplier::open_with(disk, path, &Config::single("", path.to_owned(), "", ""), false)
     }
 
     /// Opens a file that this process has written and synced, which need not be read from the disk again.
@@ -51,11 +50,16 @@ impl OfflineApplier {
     /// # Errors
     /// `OpenError`.
     pub fn open_own(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
-        OfflineApplier::open_with(disk, path, true)
+        OfflineApplier::open_with(disk, path, &Config::single("", path.to_owned(), "", ""), true)
     }
 
-    fn open_with(disk: &DynDisk, path: &Path, settled: bool) -> Result<OfflineApplier, OpenError> {
-        let config = Config::single("", path.to_owned(), "", "");
+    /// `config` has the settings that influence how an entry is applied.
+    pub(super) fn open_with(
+        disk: &DynDisk,
+        path: &Path,
+        config: &Config,
+        settled: bool,
+    ) -> Result<OfflineApplier, OpenError> {
         let options = Options {
             batch_limit: BATCH_LIMIT,
             settled,
@@ -64,13 +68,14 @@ impl OfflineApplier {
         };
         let (backend, committer) = Backend::open(disk, path, options)?;
         let mut database = Database::of(backend, committer, path)?;
-        let lessor = Lessor::new(LessorConfig {
-            min_ttl_seconds: LessorConfig::min_ttl(config.election_ticks, config.tick),
-            checkpoints: false,
-            revoke_retry: config.request_timeout(),
-        });
-        let mut leases = LeaseWriter::new(lessor);
-        let (store, writer) = database.open_store(&config, &mut leases, &mut Vec::new())?;
+        let Loaded {
+            store,
+            writer,
+            leases,
+            alarms,
+            auth,
+            ..
+        } = database.load(disk, config, &mut Vec::new())?;
         let backend = database.backend.clone();
         let applier = Applier::new(Parts {
             writer,
@@ -82,8 +87,8 @@ impl OfflineApplier {
             },
             leases,
             cluster: Cluster::new(ClusterId(0), MemberId(0), database.state.clone()),
-            alarms: database.alarms()?,
-            auth: database.auth(config.auth_token_ttl)?,
+            alarms,
+            auth,
             // The local quota does not matter: any NOSPACE alarm of the original cluster is among the entries.
             quota: Quota::new(-1),
             ids: Arc::new(RequestIds::new(MemberId(0), 0)),
@@ -93,7 +98,7 @@ impl OfflineApplier {
             snapshot_count: u64::MAX,
             snapshot_bytes: u64::MAX,
             max_learners: config.max_learners,
-            lease_checkpoint_persist: false,
+            lease_checkpoint_persist: config.lease_checkpoint_persist,
             retry: config.request_timeout(),
             started: Duration::ZERO,
         });

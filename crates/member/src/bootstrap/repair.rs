@@ -77,8 +77,8 @@ pub fn known_damage(disk: &DynDisk, data_dir: &Path) -> Option<String> {
 pub fn identify(disk: &DynDisk, config: &Config) -> Result<Identity, OpenError> {
     let scan = WalScan::read(disk, config, false)?;
     let path = config.snap_dir().join(snap::file_name(scan.snapshot.term(), scan.snapshot.index()));
-    let log = scan.open(disk, config)?;
-    let (member, cluster) = super::ids_of(&log)?;
+    let log = scan.scanned.content()?;
+    let (member, cluster) = super::ids_of(log.metadata)?;
     let stored = snap::read(disk, &path)
         .ok()
         .and_then(|snapshot| v2store::decode(&snapshot.data?).ok());
@@ -153,7 +153,7 @@ pub(crate) fn install_verified(
     let term = image.term().0;
     let scan = WalScan::read(disk, config, false)?;
     let start = (scan.snapshot.index(), scan.snapshot.term());
-    let mut log = scan.open(disk, config)?;
+    let mut log = scan.open(config)?;
     let positions = log.entries.iter().map(|entry| (entry.index(), entry.term()));
     let is_in_wal = positions.chain([start]).any(|position| position == (index, term));
     if !is_in_wal && index <= log.hard_state.commit() {

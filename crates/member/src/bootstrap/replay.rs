@@ -2,70 +2,44 @@
 
 use api::MemberId;
 use api::pb::raftpb::{self, EntryType};
-use api::pb::walpb;
 use prost::Message;
-use wal::Opened;
+use wal::internal::Content;
 use world::recovery::{RecoveryPath, mark};
 
-use super::damage::NEXT_STEP;
 use super::database::Database;
-use super::{Config, OpenError, lost, refuse};
+use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, MemberChange, State};
-use crate::repair::Evidence;
 use crate::request;
 
-/// Fails if the database's consistent index is beyond the last WAL entry.
-pub(super) fn check_complete(
+/// Fails if this version cannot apply an entry of the WAL, or if its committed entries remove this member. `members` is
+/// the membership as of `applied`. Returns that as of the commit index.
+pub(super) fn check(
     config: &Config,
-    log: &Opened,
-    snapshot: &walpb::Snapshot,
-    database: &Database,
-) -> Result<(), OpenError> {
-    let start = snapshot.index.unwrap_or(0);
-    let last = log.entries.last().map_or(start, |entry| entry.index.unwrap_or(0));
-    let applied = database.backend.consistent_index().0;
-    if applied > last {
-        return lost(
-            Evidence::Wal,
-            format!(
-                "{} has applied Raft entries up to index {applied}, but the WAL in {} ends at index {last}: {} acknowledged \
-             entries are lost from it (it was truncated or overwritten, or the directory mixes two different copies). \
-             Starting would reuse those indexes and silently drop new writes. Put the matching WAL back. If it is \
-             lost: {NEXT_STEP}",
-                config.db_path().display(),
-                config.wal_dir().display(),
-                applied - last,
-            ),
-        );
-    }
-    Ok(())
-}
-
-/// Fails if this version cannot apply an entry of the WAL, or if its committed entries remove this member. Returns the
-/// membership as of the commit index.
-pub(super) fn check(config: &Config, log: &Opened, database: &Database, member: MemberId) -> Result<State, OpenError> {
-    let applied = database.backend.consistent_index().0;
-    for entry in log.entries.iter().filter(|entry| entry.index.unwrap_or(0) > applied) {
+    log: Content<'_>,
+    applied: u64,
+    mut members: State,
+    member: MemberId,
+) -> Result<State, OpenError> {
+    for entry in log.entries.iter().filter(|entry| entry.index() > applied) {
         let data = entry.data.clone().unwrap_or_default();
         if entry.r#type.unwrap_or(0) == EntryType::EntryNormal as i32 && !data.is_empty() {
-            check_request(entry.index.unwrap_or(0), data)?;
+            check_request(entry.index(), data)?;
         }
     }
-    let commit = log.hard_state.commit.unwrap_or(0);
-    let committed = log.entries.partition_point(|entry| entry.index.unwrap_or(0) <= commit);
-    if applied > 0
-        && log.entries[..committed]
-            .last()
-            .is_some_and(|entry| entry.index.unwrap_or(0) > applied)
-    {
+    let committed = committed(log.entries, &log.hard_state);
+    if applied > 0 && committed.last().is_some_and(|entry| entry.index() > applied) {
         mark(RecoveryPath::EntriesRepeated);
     }
-    let members = membership(config, &log.entries[..committed], applied, database)?;
+    apply_conf_changes(&mut members, committed, applied, config.max_learners)?;
     check_not_removed(&members, member)?;
     if applied == 0 {
         check_wal_owner(config, &members, member)?;
     }
     Ok(members)
+}
+
+pub(super) fn committed<'a>(entries: &'a [raftpb::Entry], hard_state: &raftpb::HardState) -> &'a [raftpb::Entry] {
+    &entries[..entries.partition_point(|entry| entry.index() <= hard_state.commit())]
 }
 
 /// Rejects another member's WAL. If two members on one host share a `--wal-dir`, the one without a database would
@@ -75,7 +49,12 @@ fn check_wal_owner(config: &Config, members: &State, member: MemberId) -> Result
     // A member that joined has no name until it has published its attributes.
     let is_other = |found: &&Member| {
         let known = found.peer_urls.iter().any(|url| config.peer_urls.contains(url));
-        config.wal_dir.is_some() && !found.name.is_empty() && found.name != config.name && !known
+        // A tool has no name to compare.
+        config.wal_dir.is_some()
+            && !config.name.is_empty()
+            && !found.name.is_empty()
+            && found.name != config.name
+            && !known
     };
     let Some(found) = members.members.get(&member.0).filter(is_other) else {
         return Ok(());

@@ -85,13 +85,19 @@ fn newest_membership(
     }
     let v2 =
         v2store::decode(&json).map_err(|error| OpenError::Refused(format!("{}: {error}", loaded.path.display())))?;
+    Ok(Some(V2Membership {
+        state: state_of(v2),
+        index,
+    }))
+}
+
+pub(super) fn state_of(v2: v2store::Membership) -> State {
     let members = v2.members.into_iter().map(|member| (member.id, Member::from(member)));
-    let state = State {
+    State {
         members: members.collect(),
         removed: v2.removed.into_iter().collect(),
         ..State::default()
-    };
-    Ok(Some(V2Membership { state, index }))
+    }
 }
 
 fn check_equal(config: &Config, v2: &State, v3: &State) -> Result<(), OpenError> {

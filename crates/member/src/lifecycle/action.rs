@@ -124,6 +124,8 @@ pub enum Task {
         cluster: ClusterId,
         member: MemberId,
     },
+    /// Rebuild the database from the WAL, if that provably loses nothing: `Salvaged`.
+    Salvage,
     /// Record that this member has asked for its own replacement.
     MarkReplacing,
     SetAside(Quarantine),
@@ -153,6 +155,8 @@ pub enum Event {
     Hashed(Option<HashKv>),
     Offered(Result<Box<Offer>, String>),
     Fetched(Result<Bytes, String>),
+    /// What was done, or why nothing was.
+    Salvaged(Result<String, String>),
     /// The free space beside the database.
     Room(Result<u64, String>),
     Done(Result<(), String>),

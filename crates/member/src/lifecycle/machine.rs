@@ -10,7 +10,7 @@ use super::repair::Repair;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
 use crate::bootstrap::{Config, ExistingCluster, FirstContact, OpenError};
 use crate::join::STABLE_FOR;
-use crate::repair::{Evidence, Quarantine};
+use crate::repair::{Evidence, Obstacle, Quarantine};
 
 /// How soon damage is noticed that the reader itself does not report.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,6 +43,7 @@ pub(super) enum Pending {
     Promotion,
     Checkpoint,
     Repair(Box<Repair>),
+    Salvage(Obstacle),
     Join(Box<Join>),
     Stop(End),
     Discard,
@@ -172,6 +173,7 @@ impl Lifecycle {
             }
             (Pending::Checkpoint, Event::Done(result)) => self.checkpointed(result),
             (Pending::Repair(repair), event) => self.continue_repair(repair, event),
+            (Pending::Salvage(obstacle), Event::Salvaged(result)) => self.salvaged(obstacle, result),
             (Pending::Join(join), event) => self.continue_join(join, event),
             (Pending::Stop(End::Failed), Event::Done(_)) => {
                 self.ask(Pending::Discard, Action::Store(Task::DiscardUnconfirmed))
@@ -213,9 +215,9 @@ impl Lifecycle {
         let needs_member = match action {
             Action::Observe(_) | Action::Stop(_) | Action::AskForPromotion(_) | Action::Checkpoint => true,
             Action::Contact(_) | Action::Confirm => true,
-            Action::Start(_) | Action::Ask { .. } | Action::Store(Task::InstallCopy { .. } | Task::SetAside(_)) => {
-                false
-            }
+            Action::Start(_)
+            | Action::Ask { .. }
+            | Action::Store(Task::InstallCopy { .. } | Task::SetAside(_) | Task::Salvage) => false,
             _ => return,
         };
         assert_eq!(self.phase.has_member(), needs_member, "{action:?} while {:?}", self.phase);

@@ -15,6 +15,7 @@ mod machine;
 pub mod policy;
 mod recheck;
 mod repair;
+mod salvage;
 mod state;
 mod status;
 mod storage;

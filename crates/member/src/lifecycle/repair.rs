@@ -175,8 +175,7 @@ impl Lifecycle {
         }
         identity.peer_urls.retain(|url| !self.config.peer_urls.contains(url));
         if is_alone || identity.peer_urls.is_empty() {
-            self.wait(Level::Error, BLOCKED, Obstacle::TooFewMembers.to_string());
-            return Action::Exit(End::Failed);
+            return self.begin_salvage(Obstacle::TooFewMembers);
         }
         self.begin_repair(found, identity, self.config.request_timeout())
     }
@@ -364,7 +363,7 @@ impl Lifecycle {
             // Without the record, a member that cannot start would repair itself once the day has passed.
             self.ask(Pending::LastRecord, Action::Store(Task::Record(repair.found)))
         } else {
-            Action::Exit(End::Failed)
+            self.begin_salvage(obstacle)
         }
     }
 

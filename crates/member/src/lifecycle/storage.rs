@@ -9,6 +9,8 @@ use wal::ReceivedDatabase;
 use world::DynDisk;
 
 use super::{Damage, Event, Fingerprint, Local, Task};
+use crate::bootstrap::assessment::Overview;
+use crate::bootstrap::salvage::salvage;
 use crate::bootstrap::{self, Config, OpenError, Unconfirmed, repair};
 use crate::repair::{Evidence, Files, Quarantine};
 use crate::snapshot::Incoming;
@@ -25,6 +27,8 @@ pub struct Storage {
     config: Config,
     files: Files,
     copy: Option<Copy>,
+    /// `--backup-to` without credentials, for the advice.
+    backup: Option<String>,
     /// The files that the last startup found. `None` once a member has started, because it changes them.
     judged: Option<Fingerprint>,
 }
@@ -40,8 +44,13 @@ impl Storage {
             config: config.clone(),
             files: config.repair_files(disk),
             copy: None,
+            backup: None,
             judged: None,
         }
+    }
+
+    pub fn with_backup(self, backup: Option<String>) -> Storage {
+        Storage { backup, ..self }
     }
 
     /// Call it before each [`super::Action::Start`].
@@ -82,15 +91,23 @@ impl Storage {
     pub fn inspect(&self, unix_time: Duration) -> Local {
         let has_segment_room = |free| free >= self.config.wal_options.segment_bytes / 2;
         Local {
-            free_bytes: self
-                .free_bytes()
-                .map_or(0, |free| free.saturating_add(self.files.reclaimable_bytes())),
+            free_bytes: self.free_bytes().map_or(0, |free| {
+                free.saturating_add(self.files.reclaimable_bytes() + self.leftover_bytes())
+            }),
             database_bytes: self.files.file_bytes(&self.config.db_path()),
             has_wal: bootstrap::has_log(&self.disk, &self.config).unwrap_or(false),
             has_wal_room: self.free_bytes_at(&self.config.wal_dir()).is_ok_and(has_segment_room),
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
         }
+    }
+
+    /// A start that fails leaves the temporary files of earlier processes, such as an interrupted copy.
+    fn leftover_bytes(&self) -> u64 {
+        let dir = self.config.snap_dir();
+        let files = self.judged.as_ref().and_then(|_| self.disk.list(&dir).ok()).unwrap_or_default();
+        let leftovers = files.iter().filter(|file| wal::internal::is_leftover(file));
+        leftovers.map(|file| self.files.file_bytes(&dir.join(&file.name))).sum()
     }
 
     /// Of the file system that has, or will have, the database.
@@ -110,9 +127,14 @@ impl Storage {
             found: error.quarantine()?,
             is_read_error: error.is_read_error(),
             identity: None,
-            advice: error.advice().map_or_else(|| error.to_string(), str::to_owned),
+            advice: error.advice()?.to_owned(),
             is_alone: false,
         };
+        // If even that fails, the general advice stands.
+        if let Ok(overview) = Overview::read(&self.disk, &self.config) {
+            damage.advice = overview.next_step(&self.disk, error, self.backup.as_deref());
+            damage.is_alone = overview.is_alone();
+        }
         if damage.found.evidence == Evidence::Database && bootstrap::has_log(&self.disk, &self.config).ok()? {
             match repair::identify(&self.disk, &self.config) {
                 Ok(identity) => damage.identity = Some(identity),
@@ -154,8 +176,11 @@ impl Storage {
             Task::InstallCopy { found, cluster, member } => {
                 Event::Done(self.install_copy(&found, cluster, member, unix_time).map_err(text))
             }
+            Task::Salvage => Event::Salvaged(salvage(&self.disk, &self.config).map_err(text)),
             Task::MarkReplacing => Event::Done(self.files.mark_replacing().map_err(|error| self.in_member_dir(error))),
             Task::SetAside(found) => {
+                // `inspect` has counted their room. If they stay, they only move aside too.
+                let _ = wal::snap::remove_leftovers(&self.disk, &self.config.snap_dir());
                 let moved = self.files.set_everything_aside(&found, unix_time);
                 if moved.is_ok() {
                     self.judged = Some(Fingerprint::default());
@@ -179,6 +204,7 @@ impl Storage {
         if !is_running {
             // An interrupted repair can leave its copy. A running member may be installing one from its leader.
             wal::snap::remove_databases_below(&self.disk, &self.config.snap_dir(), u64::MAX).map_err(text)?;
+            wal::snap::remove_leftovers(&self.disk, &self.config.snap_dir()).map_err(text)?;
         }
         let file = ReceivedDatabase::begin(&self.disk, self.config.snap_dir(), image.index().0, token).map_err(text)?;
         self.copy = Some(Copy {

@@ -24,6 +24,19 @@ pub struct FailedStart {
     pub reason: String,
 }
 
+/// A receiver truncates the text, and a truncated command could do harm. So the error gives way to the advice.
+pub fn with_advice(error: String, advice: Option<&str>) -> String {
+    /// What the receivers of all releases keep.
+    const KEPT_BYTES: usize = 1024;
+    const MIN_ERROR_BYTES: usize = 100;
+    match advice.map(|advice| format!(". Next step: {advice}")) {
+        Some(advice) if advice.len() + MIN_ERROR_BYTES <= KEPT_BYTES => {
+            error[..error.floor_char_boundary(KEPT_BYTES - advice.len())].to_owned() + &advice
+        }
+        _ => error,
+    }
+}
+
 /// Sends `reason` to the other members of `--initial-cluster`. It is only a hint for the doctor, so errors are ignored.
 pub async fn announce(config: &Config, peers: Peers, reason: String) {
     let Ok(cluster) = InitialCluster::parse(&config.initial_cluster) else {

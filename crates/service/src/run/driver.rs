@@ -43,6 +43,8 @@ pub struct Driver<'a> {
     notices: Option<mpsc::UnboundedReceiver<Notice>>,
     /// Why the member last failed to start.
     failure: Option<RunError>,
+    /// The next step, if that was because of damage.
+    advice: Option<String>,
     has_stopped_member: bool,
     has_served: bool,
     started: Instant,
@@ -66,13 +68,14 @@ impl<'a> Driver<'a> {
             repairs: config.feature_gates.is_enabled(Feature::SelfRepair) && !config.shadow,
             asks_for_promotion: config.auto_join && !config.standby,
             random: (applicant >> 32) as u32,
-            backup: backup.map(|target| target.to_string()),
+            backup: backup.as_ref().map(ToString::to_string),
         };
+        let backup = backup.map(|target| format!("{target}{}", target.parameters()));
         Driver {
             process: Process {
                 prepared: prepared.clone(),
                 peers: Peers::of(prepared),
-                storage: Arc::new(Mutex::new(Storage::new(&open::disk(config), &member_config))),
+                storage: Arc::new(Mutex::new(Storage::new(&open::disk(config), &member_config).with_backup(backup))),
                 applicant,
                 member: None,
                 waiting: None,
@@ -82,6 +85,7 @@ impl<'a> Driver<'a> {
             shown: watch::Sender::default(),
             notices: None,
             failure: None,
+            advice: None,
             has_stopped_member: false,
             has_served: false,
             started: Instant::now(),
@@ -175,6 +179,7 @@ impl<'a> Driver<'a> {
     }
 
     async fn start(&mut self, entry: Entry) -> Result<Event, RunError> {
+        self.advice = None;
         self.process.storage.lock().begin_start();
         // The WAL may have appeared since the process began.
         self.process.prepared.member_initialized |= self.process.storage.lock().inspect(open::unix_time()).has_wal;
@@ -189,6 +194,7 @@ impl<'a> Driver<'a> {
             Ok(None) => return Ok(Event::Empty),
             Err(RunError::Open(error)) => {
                 let damage = self.process.storage.lock().diagnose(&error);
+                self.advice = damage.as_ref().map(|damage| damage.advice.clone());
                 self.failure = Some(error.into());
                 return Ok(Event::StartFailed(damage));
             }
@@ -241,6 +247,12 @@ impl<'a> Driver<'a> {
             .into()),
             _ => Ok(Ended::Process),
         }
+    }
+
+    /// What the operator can do about this error of [`Driver::run`], if it shows damaged data.
+    pub fn advice(&self, error: &RunError) -> Option<String> {
+        let is_damage = matches!(error, RunError::Open(error) if error.evidence().is_some());
+        self.advice.clone().filter(|_| is_damage)
     }
 
     /// Stops a member that is still running, and closes the ports.

@@ -76,11 +76,13 @@ pub fn run_until(prepared: &Prepared, stop: impl Future<Output = ()>, report: im
     supervised::run_supervised(prepared, stop, &AtomicBool::new(false), report);
 }
 
+/// If it fails because of damaged data, it sets `advice`.
 fn run_members(
     prepared: &Prepared,
     stop: impl Future<Output = ()>,
     is_healing: &AtomicBool,
     report: &mut impl FnMut(Stage),
+    advice: &mut Option<String>,
 ) -> Result<(), RunError> {
     // Binds first, so that a second process with the same addresses fails before it touches a data directory.
     let sockets = Sockets::open(&prepared.config)?;
@@ -100,7 +102,7 @@ fn run_members(
             result
         });
         runtime.shutdown_timeout(BLOCKING_TASK_TIMEOUT);
-        if let Ended::Process = result? {
+        if let Ended::Process = result.inspect_err(|error| *advice = driver.advice(error))? {
             return Ok(());
         }
     }

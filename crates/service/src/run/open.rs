@@ -150,6 +150,12 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     entry.configure(&mut member_config);
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
+    if let Some(detail) = member::internal::assessment::rollback_warning(&disk, &member_config, &member)? {
+        log::warn(
+            "possible data loss: this member's files were rolled back",
+            &[field("detail", detail)],
+        );
+    }
     if config.shadow {
         member.cluster.run_as_shadow();
     }

@@ -3,8 +3,10 @@
 use std::sync::atomic::AtomicBool;
 
 use config::startup::Prepared;
+use member::bootstrap::OpenError;
+use telemetry::log;
 
-use super::{Peers, Stage, announce, run_members};
+use super::{Peers, RunError, Stage, announce, failed_start, run_members};
 
 /// As [`super::run_until`]. It sets `is_healing` once the member has to repair itself or to join, so that a supervisor can
 /// allow more time for the start.
@@ -14,9 +16,17 @@ pub fn run_supervised(
     is_healing: &AtomicBool,
     mut report: impl FnMut(Stage),
 ) {
-    let result = run_members(prepared, stop, is_healing, &mut report);
-    if let Err(error) = &result {
-        announce(&prepared.config, Peers::of(prepared), error.to_string());
+    let mut advice = None;
+    let mut result = run_members(prepared, stop, is_healing, &mut report, &mut advice);
+    if let Err(error) = &mut result {
+        let reason = failed_start::with_advice(error.to_string(), advice.as_deref());
+        match (error, advice) {
+            (RunError::Open(OpenError::Lost(_, text)), Some(advice)) => *text += &format!(". Next step: {advice}"),
+            // The other errors are etcd's, and must stay the last line of the log.
+            (_, Some(advice)) => log::error("this member's data is damaged", &[log::field("advice", advice)]),
+            (_, None) => {}
+        }
+        announce(&prepared.config, Peers::of(prepared), reason);
     }
     report(Stage::Stopped(result));
 }

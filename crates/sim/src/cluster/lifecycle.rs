@@ -422,7 +422,9 @@ impl Cluster {
         let free = target.disk.free_bytes(&target.config.snap_dir()).unwrap_or(0);
         match &mut event {
             // After an injected error, the file system must be mounted again.
-            Event::Done(Err(error)) | Event::Room(Err(error)) if target.is_disk_dead() || target.is_disk_failing() => {
+            Event::Done(Err(error)) | Event::Room(Err(error)) | Event::Salvaged(Err(error))
+                if target.is_disk_dead() || target.is_disk_failing() =>
+            {
                 return Err(stop(error));
             }
             Event::Done(Err(_)) if is_verification && is_copy_damaged => {

@@ -1,6 +1,7 @@
 //! Integration tests of one member, driven in a single thread: etcd's recorded responses and data directories, and
 //! power losses.
 
+mod assessment;
 mod auth;
 mod crash;
 mod data_dirs;

@@ -1,0 +1,122 @@
+//! The reasons not to recover, each with the commands to run instead.
+
+use std::cmp::Reverse;
+use std::path::PathBuf;
+
+use member::internal::assessment::{Assessment, Plan, accept_command};
+
+use super::choice::Choice;
+use super::{DEFAULT_BUMP, Options, Recover, display_name};
+use crate::Failure;
+use crate::print::shell_word;
+
+/// The command line for these flags.
+pub fn command(request: &Recover, options: &Options) -> String {
+    let mut text = "etcdutl recover".to_owned();
+    let paths: [(&str, &[PathBuf]); 5] = [
+        ("data-dir", std::slice::from_ref(&request.data_dir)),
+        ("wal-dir", options.wal_dir.as_slice()),
+        ("compare", &request.compare),
+        ("compare-wal-dir", &options.compare_wal_dirs),
+        ("output-dir", request.output_dir.as_slice()),
+    ];
+    for (flag, paths) in paths {
+        text.extend(paths.iter().map(|path| format!(" --{flag}={}", shell_word(path.display()))));
+    }
+    let values = [
+        ("name", options.name.clone()),
+        ("backup", options.backup.as_deref().and_then(super::backup_check::printable)),
+        (
+            "bump-revision",
+            (request.bump_revision != DEFAULT_BUMP).then(|| request.bump_revision.to_string()),
+        ),
+    ];
+    text.extend(
+        values
+            .into_iter()
+            .filter_map(|(flag, value)| Some(format!(" --{flag}={}", shell_word(value?)))),
+    );
+    text.extend(options.ignores_backup.then_some(" --ignore-backup"));
+    text.extend(options.is_dry_run.then_some(" --dry-run"));
+    text
+}
+
+pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options: &Options, report: &str) -> Failure {
+    let mut plans: Vec<Plan> = ours.iter().filter_map(|found| Plan::select(&[found])).collect();
+    plans.sort_by_key(|plan| Reverse(plan.last.index));
+    let alone = |Plan { owner, .. }| {
+        let request = Recover {
+            data_dir: owner.data_dir,
+            compare: Vec::new(),
+            ..request.clone()
+        };
+        let options = Options {
+            wal_dir: owner.wal_dir,
+            compare_wal_dirs: Vec::new(),
+            name: None,
+            ..options.clone()
+        };
+        format!("\n  {}", command(&request, &options))
+    };
+    Failure::new(format!("the directories hold different histories: {reason}")).advise(format!(
+        "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
+         directory, then recover from the one whose revision shows the data that you want. The longest history is first:{}",
+        plans.into_iter().map(alone).collect::<String>()
+    ))
+}
+
+pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], report: &str) -> Failure {
+    let (intact, voters) = (choice.intact.len(), choice.voters());
+    let text = format!(
+        "nothing is lost: {intact} of {voters} voters are intact, and {} are a quorum",
+        choice.quorum()
+    );
+    let intact = ours.iter().filter(|found| found.is_intact()).map(|found| &found.overview);
+    let intact = intact.filter(|found| found.member().is_some_and(|id| choice.intact.contains(&id)));
+    let dirs: Vec<String> = intact.map(|found| found.config.data_dir.display().to_string()).collect();
+    let voters = choice.state.members.values().filter(|member| !member.is_learner);
+    let others = voters.filter(|member| !choice.intact.contains(&member.id()));
+    let replace = others.map(|member| {
+        let urls = shell_word(member.peer_urls.join(","));
+        format!("\n  etcdctl member replace {} --peer-urls={urls}", shell_word(display_name(member)))
+    });
+    let replace: String = replace.collect();
+    let then = if replace.is_empty() {
+        String::new()
+    } else {
+        format!(". Then replace the others:{replace}")
+    };
+    Failure::new(text).advise(format!(
+        "{report}Start the members with these directories as usual: {}{then}",
+        dirs.join(", ")
+    ))
+}
+
+/// Only the operator can weigh wrong values against lost writes. `trusted` is the best plan without that database.
+pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, report: &str) -> Failure {
+    let path = damaged.owner.db_path();
+    let (text, instead) = match trusted {
+        Some(plan) => (
+            "only a damaged database has the latest writes",
+            format!("move that file away, and recover up to Raft index {}", plan.last.index),
+        ),
+        None => (
+            "no intact database was found",
+            "restore a snapshot or backup (etcdutl snapshot restore)".to_owned(),
+        ),
+    };
+    Failure::new(text).advise(format!(
+        "{report}Possible data loss: {} leads to Raft index {}, but keys may be wrong or missing in it. Either {instead}, \
+         or accept the damaged data as valid:\n  {}\n  {again}",
+        path.display(),
+        damaged.last.index,
+        accept_command(&damaged.owner.data_dir),
+    ))
+}
+
+pub fn nothing_left(report: &str, backup: &str) -> Failure {
+    Failure::new("no intact database was found").advise(format!(
+        "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
+         with --compare or --wal-dir, or restore the last snapshot or backup: etcdutl snapshot restore"
+    ))
+}

@@ -1,0 +1,101 @@
+//! The commands for a member that cannot start on its data. An operator can run them as printed.
+
+use std::path::{Path, PathBuf};
+
+use world::DynDisk;
+
+use super::Overview;
+use crate::bootstrap::OpenError;
+
+/// Quotes a word for a POSIX shell, if it needs that.
+pub fn shell_word(word: impl std::fmt::Display) -> String {
+    let word = word.to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word,
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
+/// The operator's working directory is not the member's.
+fn shell_path(path: &Path) -> String {
+    shell_word(std::path::absolute(path).as_deref().unwrap_or(path).display())
+}
+
+/// Makes a stopped member, and the tools, take the database as it is.
+pub fn accept_command(data_dir: &Path) -> String {
+    let [checksums, quarantine] =
+        ["member/checksums", "member/quarantine"].map(|name| shell_path(&data_dir.join(name)));
+    format!("rm -f {checksums} {quarantine}")
+}
+
+/// `path`, with a number if that name is taken.
+pub fn unused_path(disk: &DynDisk, path: &Path) -> PathBuf {
+    let numbered = (2..).map(|number| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!(".{number}"));
+        PathBuf::from(name)
+    });
+    let mut candidates = [path.to_owned()].into_iter().chain(numbered);
+    candidates
+        .find(|path| !disk.exists(path).unwrap_or(false))
+        .expect("the range is unbounded")
+}
+
+impl Overview {
+    /// `backup` is the URL of `--backup-to`, without credentials.
+    pub fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
+        let mut text = self.way_back(disk, backup);
+        if error.contradicts_checksums() {
+            text += &format!(
+                ". If the database was edited on purpose, as with bbolt surgery, accept it instead: run `{}`, and start again",
+                accept_command(&self.config.data_dir)
+            );
+        }
+        text
+    }
+
+    fn way_back(&self, disk: &DynDisk, backup: Option<&str>) -> String {
+        let recover = self.recover_command(disk, backup);
+        if self.is_alone() {
+            return format!("run `{recover}`");
+        }
+        format!(
+            "if the other members have a quorum, run `{}`, and start this member again when that command asks for it. \
+             Otherwise, stop all members, and run `{recover}`, with --compare for each other member's data directory",
+            self.replace_command(disk)
+        )
+    }
+
+    fn recover_command(&self, disk: &DynDisk, backup: Option<&str>) -> String {
+        let config = &self.config;
+        let mut command = format!("etcdutl recover --data-dir={}", shell_path(&config.data_dir));
+        if let Some(dir) = &config.wal_dir {
+            command += &format!(" --wal-dir={}", shell_path(dir));
+            if !disk.exists(dir).unwrap_or(true) {
+                command = format!("mkdir -p {} && {command}", shell_path(dir));
+            }
+        }
+        if self.member().is_none() && self.members.members.values().any(|member| member.name == config.name) {
+            command += &format!(" --name={}", shell_word(&config.name));
+        }
+        command + &backup.map(|url| format!(" --backup={}", shell_word(url))).unwrap_or_default()
+    }
+
+    fn replace_command(&self, disk: &DynDisk) -> String {
+        let config = &self.config;
+        let lost = shell_path(&unused_path(disk, &config.data_dir.join("member.lost")));
+        let mut steps = vec![format!("mv {} {lost}", shell_path(&config.member_dir()))];
+        // Its files move, because the directory is usually a mount point.
+        if let Some(dir) = config
+            .wal_dir
+            .as_ref()
+            .filter(|dir| self.log.exists && !dir.starts_with(config.member_dir()))
+        {
+            let lost = shell_path(&unused_path(disk, &dir.join("lost")));
+            steps.push(format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir)));
+        }
+        let (name, urls) = (shell_word(&config.name), shell_word(config.peer_urls.join(",")));
+        format!("{} && etcdctl member replace {name} --peer-urls={urls}", steps.join(" && "))
+    }
+}

@@ -1,0 +1,124 @@
+//! The database commits in a data directory, onto which a WAL can be replayed.
+
+use std::path::PathBuf;
+
+use backend::Options;
+use backend::internal::previous_commit;
+use world::DynDisk;
+
+use super::log::EntryId;
+use crate::bootstrap::database::{self, Database};
+use crate::bootstrap::{Config, OpenError};
+use crate::cluster::State;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// `member/snap/db`.
+    Stored,
+    /// The commit of that file's older meta page.
+    Previous,
+    /// A leader's database that has not been installed.
+    Received(PathBuf),
+    /// The empty database of a new cluster.
+    Empty,
+}
+
+impl Source {
+    /// The disk and the path at which it can be read.
+    pub(super) fn locate(&self, disk: &DynDisk, config: &Config) -> Option<(DynDisk, PathBuf)> {
+        match self {
+            Source::Stored => Some((disk.clone(), config.db_path())),
+            Source::Previous => Some((previous_commit(disk, &config.db_path())?, config.db_path())),
+            Source::Received(path) => Some((disk.clone(), path.clone())),
+            Source::Empty => None,
+        }
+    }
+}
+
+/// A commit whose tree verifies, and from which a member can load its state.
+#[derive(Clone, Debug)]
+pub struct Base {
+    pub source: Source,
+    /// The last applied entry.
+    pub last: EntryId,
+    pub revision: i64,
+    pub members: State,
+    /// Why it is not trusted: it differs from its checksums, or its member is quarantined.
+    pub doubt: Option<String>,
+}
+
+impl Base {
+    pub(super) fn empty() -> Base {
+        Base {
+            source: Source::Empty,
+            last: EntryId::default(),
+            revision: 1,
+            members: State::default(),
+            doubt: None,
+        }
+    }
+
+    /// The inner error describes the damage. The outer one says nothing about the data, such as a lack of permission.
+    pub(super) fn read(disk: &DynDisk, config: &Config, source: Source) -> Result<Result<Base, String>, OpenError> {
+        let Some((disk, path)) = source.locate(disk, config) else {
+            return Ok(Err("there is no such commit".to_owned()));
+        };
+        if !database::is_nonempty(&disk, &path)? {
+            return Ok(Err(format!("{} is missing or empty", path.display())));
+        }
+        let load = |checksums| {
+            let options = Options {
+                verify: true,
+                checksums,
+                ..read_only()
+            };
+            let mut database = Database::open(&disk, &path, options)?;
+            let revision = database.load(&disk, config, &mut Vec::new())?.store.revision();
+            let (backend, members) = (database.backend, database.state);
+            let last = EntryId {
+                term: backend.term().0,
+                index: backend.consistent_index().0,
+            };
+            Ok(Base {
+                source: source.clone(),
+                last,
+                revision,
+                members,
+                doubt: backend.damage(),
+            })
+        };
+        if matches!(source, Source::Received(_)) {
+            return separate_damage(load(None));
+        }
+        let recorded = config.repair_files(&disk).quarantine().map_err(config.disk_error())?;
+        let recorded = recorded
+            .and_then(|it| it.lasting())
+            .map(|it| format!("its member is quarantined: {}", it.detail));
+        Ok(match separate_damage(load(database::file(&disk, config).options.checksums))? {
+            Ok(base) => Ok(Base {
+                doubt: base.doubt.or(recorded),
+                ..base
+            }),
+            // Only the checksums may object, as they do after `bbolt surgery`.
+            Err(damage) => separate_damage(load(None))?.map(|base| Base {
+                doubt: Some(damage),
+                ..base
+            }),
+        })
+    }
+}
+
+pub(super) fn read_only() -> Options {
+    Options {
+        read_only: true,
+        initial_map: 0,
+        ..Options::default()
+    }
+}
+
+fn separate_damage(result: Result<Base, OpenError>) -> Result<Result<Base, String>, OpenError> {
+    match result {
+        Err(error) if error.evidence().is_none() => Err(error),
+        result => Ok(result.map_err(|error| error.to_string())),
+    }
+}
