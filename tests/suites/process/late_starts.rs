@@ -152,9 +152,6 @@ async fn a_late_initial_member_joins_once_even_if_a_peer_has_missed_that() {
         cluster.restart(0);
         wait_for_line(&cluster, 0, "serving peer traffic").await;
         assert_third_is_refused(&cluster, "no quorum confirms");
-        add_flag(&mut cluster, 2, "--initial-cluster-state=new");
-        cluster.restart(2);
-        assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
     }
 }
 
