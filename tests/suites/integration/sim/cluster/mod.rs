@@ -222,7 +222,7 @@ fn damaged_members_repair_themselves() {
 
 #[test]
 fn an_interrupted_repair_leaves_no_image_in_the_way_of_the_next() {
-    holds_on_path(808, &with_damage(), "a repair found the database of an interrupted install");
+    holds_on_path(61, &with_damage(), "a repair found the database of an interrupted install");
 }
 
 /// Some run must reach each recovery path that `sim::recovery` does not exempt.
