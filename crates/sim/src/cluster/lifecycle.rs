@@ -345,6 +345,8 @@ impl Cluster {
                 for member in current.status.cluster.iter().flat_map(|cluster| &cluster.members) {
                     let mut imagined = current.clone();
                     (imagined.url, imagined.status.member) = (member.peer_urls[0].clone(), Some(member.id()));
+                    // The bug invents a quorum, and no checksums.
+                    imagined.status.is_verified = false;
                     responses.push(imagined);
                 }
             }
