@@ -70,11 +70,14 @@ impl Probe {
             .or_else(|| self.scrapes.first()?.member_id())
     }
 
-    /// The ID of the cluster that responded, if it is not the examined one.
+    /// The ID of the cluster that responded, if it is not the examined one. A forced cluster has the same ID.
     pub(crate) fn other_cluster(&self, evidence: &Evidence) -> Option<&str> {
         let of_status = self.status.as_ref().map(|status| &*status.cluster_id);
         let id = of_status.or(self.report.as_ref().map(|report| &*report.cluster_id))?;
-        (!id.is_empty() && !evidence.cluster_id.is_empty() && id != evidence.cluster_id).then_some(id)
+        (!id.is_empty()
+            && !evidence.cluster_id.is_empty()
+            && (id != evidence.cluster_id || self.has_split_from(evidence)))
+        .then_some(id)
     }
 
     /// Why the process at this endpoint has no running member, in its own words.

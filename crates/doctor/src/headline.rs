@@ -100,6 +100,7 @@ impl<'d, 'e> Headline<'d, 'e> {
     fn impact(&self) -> String {
         let (failing, slow) = (self.members_with(&FAILING), self.members_with(&["requests-slow"]));
         let is_split = self.has("members-differ")
+            || self.has("two-clusters") && self.cluster.serves_reads()
             || self.has("endpoint-mixes-clusters")
             || self.has("member-in-other-cluster") && self.cluster.is_split();
         let text = if self.has("servers-share-id") {

@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::pb::quorate::{MemberInfo, ReportResponse};
+
 use crate::cluster::{Cluster, Member};
 use crate::rules::is_local;
-use crate::{Probe, Scrape};
+use crate::{Evidence, Probe, Scrape};
 
 const STARTED: &str = "process_start_time_seconds";
 
@@ -21,6 +23,32 @@ fn grouped<'e>(facts: impl Iterator<Item = (String, &'e Probe)>) -> Option<Diffe
         groups.entry(fact).or_default().insert(&probe.endpoint);
     }
     (groups.len() > 1).then_some(groups)
+}
+
+impl Probe {
+    pub(crate) fn serves_reads(&self) -> bool {
+        self.reads.last().is_some_and(|read| read.error.is_empty())
+    }
+
+    /// Whether its server and one with the examined member list both serve, although one lists neither the other nor
+    /// the other's leader. `--force-new-cluster` causes that. After an ordinary removal, the removed member has no quorum.
+    pub(crate) fn has_split_from(&self, evidence: &Evidence) -> bool {
+        let lists = |members: &[MemberInfo], id: &str| members.iter().any(|member| member.id == id);
+        let is_examined = |it: &ReportResponse| {
+            it.members.len() == evidence.members.len()
+                && it.members.iter().all(|member| lists(&evidence.members, &member.id))
+        };
+        let excludes = |one: &ReportResponse, other: &ReportResponse| {
+            let are_known = lists(&one.members, &one.leader) && lists(&other.members, &other.leader);
+            are_known && !lists(&one.members, &other.id) && !lists(&one.members, &other.leader)
+        };
+        let Some(own) = self.report.as_ref().filter(|own| self.serves_reads() && !is_examined(own)) else {
+            return false;
+        };
+        let serving = evidence.probes.iter().filter(|probe| probe.serves_reads());
+        let mut examined = serving.filter_map(|probe| probe.report.as_ref()).filter(|it| is_examined(it));
+        examined.any(|other| excludes(own, other) || excludes(other, own))
+    }
 }
 
 impl<'e> Cluster<'e> {

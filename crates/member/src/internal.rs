@@ -19,3 +19,7 @@ pub mod lifecycle {
 pub mod shadow {
     pub use crate::shadow::*;
 }
+
+pub mod succession {
+    pub use crate::succession::*;
+}

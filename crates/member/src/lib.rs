@@ -52,5 +52,6 @@ pub mod request;
 mod shadow;
 pub mod snapshot;
 pub mod stats;
+mod succession;
 
 pub use api::methods;

@@ -1,7 +1,7 @@
 //! Decides when a member stops because its peers say that it was removed.
 //!
-//! An address may be wrong, a data directory copied, or a member forced into a new cluster by mistake. So one peer's
-//! claim never stops a member that has had a leader in a cluster of three or more. A member stops when:
+//! An address may be wrong, or a data directory copied. So one peer's claim alone never stops a member that has had a
+//! leader in a cluster of three or more; `succession` verifies whether that peer was recovered. A member stops when:
 //! - so many voters claim it that no quorum with this member is left;
 //! - it has had no leader yet and the claimant serves without it, because two clusters must not serve side by side; or
 //! - it is one of two, has lost its leader, and the claimant has all of its data.
@@ -104,6 +104,12 @@ impl RemovalDetector {
         is_new
     }
 
+    /// The addresses whose last response was a rejection.
+    pub(crate) fn rejections(&self) -> impl Iterator<Item = (Address, Reception)> {
+        let rejected = self.observations.iter().filter(|(_, last)| last.reception != Reception::Accepted);
+        rejected.map(|(address, last)| (address.clone(), last.reception))
+    }
+
     pub fn probed(&mut self, now: Duration, probe: &Probe, result: ProbeResult) {
         let observation = self.observations.get_mut(&probe.address);
         let Some(observation) = observation.filter(|observation| observation.reception == probe.reception) else {
@@ -134,11 +140,15 @@ impl RemovalDetector {
             let is_open = observation.reception != Reception::Accepted && observation.responder.is_none();
             is_open.then_some((address, observation, ProbeKind::Identity))
         });
-        let unverified = claims.iter().filter_map(|&(_, address, observation)| match observation.had_leader {
-            _ if self.disproved.contains(&address.1) => None,
-            false => Some((address, observation, ProbeKind::Serves)),
-            true => (voters <= 2).then_some((address, observation, ProbeKind::HasAllData)),
-        });
+        let unverified = claims
+            .iter()
+            .filter_map(|&(claimant, address, observation)| match observation.had_leader {
+                // A known member at another's address may be a forced learner or a copy.
+                _ if claimant != address.0 && members.iter().any(|member| member.id() == claimant) => None,
+                _ if self.disproved.contains(&address.1) => None,
+                false => Some((address, observation, ProbeKind::Serves)),
+                true => (voters <= 2).then_some((address, observation, ProbeKind::HasAllData)),
+            });
         let mut wait = None;
         // The longest waiting goes first, so that an address that times out cannot starve the others.
         let mut open: Vec<_> = unidentified.chain(unverified).collect();
@@ -185,6 +195,22 @@ mod tests {
             let fewest = (0..).find(|claims| is_outvoted(voters, *claims));
             assert_eq!(fewest, Some(needed), "of {voters}");
         }
+    }
+
+    #[test]
+    fn a_claim_from_a_wrong_address_does_not_stop_a_starting_member() {
+        let members = [1, 2, 3].map(|id| Member {
+            id,
+            peer_urls: vec![format!("url{id}")],
+            ..Member::default()
+        });
+        let mut detector = RemovalDetector::default();
+        detector.observe((MemberId(2), "url2".to_owned()), Reception::Removed, false);
+        let Step::Probe(probe) = detector.step(Duration::ZERO, &members, false) else {
+            panic!("the responder is not identified");
+        };
+        detector.probed(Duration::ZERO, &probe, ProbeResult::Identity(Some(MemberId(3))));
+        assert_eq!(detector.step(Duration::ZERO, &members, false), Step::Wait(None));
     }
 
     #[test]

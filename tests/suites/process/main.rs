@@ -47,5 +47,6 @@ mod shadow;
 mod slow_readers;
 mod space_reclamation;
 mod startup_errors;
+mod succession;
 mod tls;
 mod websocket;

@@ -77,16 +77,6 @@ const MISTAKES: &[Mistake] = &[
         fails_to_start: Some((0, "still has a leader")),
         warning: None,
     },
-    Mistake {
-        description: "the same, with --force-new-cluster given twice",
-        make: |cluster| {
-            stop(cluster, &[0]);
-            force_new_cluster(cluster, 0, 2);
-            wait_until_healthy(cluster, 0);
-        },
-        fails_to_start: None,
-        warning: Some((1, "a peer claims that this member was removed from the cluster")),
-    },
 ];
 
 #[tokio::test]

@@ -326,6 +326,13 @@ async fn one_of_two_members_ignores_its_removal_by_a_peer_that_lacks_its_writes(
         .as_mut()
         .unwrap()
         .extend(["--force-new-cluster"; 2].map(str::to_owned));
+    // etcd records no recovery, so its claim could be that of any stale copy.
+    cluster.freeze(1);
+    cluster.restart(0);
+    cluster.get(0, "key", false).await;
+    cluster.kill(0);
+    std::fs::remove_file(data.join("member/predecessor")).unwrap();
+    cluster.thaw(1);
     cluster.restart(0);
     wait_while_running(&mut cluster, 1, "a peer claims that this member was removed", 1).await;
     // The member compares the hashes within a second of losing its leader.

@@ -4,7 +4,7 @@ use api::pb::quorate::Event;
 
 use super::connections::{Fault, Port, fault};
 use super::network::peer_fault;
-use super::{Explanation, Findings, finding, urls_for_shell, warning};
+use super::{Explanation, Findings, finding, split, urls_for_shell, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::time;
 use crate::{Finding, Severity};
@@ -222,15 +222,16 @@ fn down(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
 fn in_other_cluster(cluster: &Cluster<'_>, member: &Member<'_>) -> Finding {
     let errors = connection_errors(cluster, member);
     let mut evidence = format!(
-        "Another cluster responds at its URL{errors}, as after a restore, or a start with an empty data directory \
-         and other bootstrap flags.{} It does not vote here.",
-        if cluster.is_split() { " Clients there get other data." } else { "" }
+        "Another cluster responds at its URL{errors}, as after a recovery, a restore, or a start with an empty data \
+         directory and other bootstrap flags.{} It does not vote here.{}",
+        if cluster.is_split() { " Clients there get other data." } else { "" },
+        split::describe(cluster)
     );
     evidence.extend(failed_start(cluster, member));
     let advice = format!(
-        "Check which process serves that URL. If it is this member, stop it, keep its data directory, and \
-         never recover from it.{}",
-        how_to_replace(cluster, member, "If its data of this cluster is lost")
+        "Check which process serves that URL. {}{}",
+        split::advice(cluster),
+        how_to_replace(cluster, member, "Only if this member left by mistake, and its earlier data is lost")
     );
     finding("member-in-other-cluster", Severity::Critical, Some(member), &evidence, &advice)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::connections::{Port, fault};
-use super::{Explanation, Findings, absence, finding, names, warning};
+use super::{Explanation, Findings, absence, finding, names, split, warning};
 use crate::cluster::{Cluster, Member, State};
 use crate::render::{count, time};
 use crate::{Finding, Probe, Severity};
@@ -14,6 +14,9 @@ const MAX_ELECTIONS: usize = 3;
 const ELECTION_WINDOW_SECONDS: f64 = 900.0;
 /// Below it, an ordinary delay of a disk or a CPU costs the leader its role.
 const SHORT_ELECTION_TIMEOUT_SECONDS: f64 = 0.5;
+
+const BESIDE_RIVAL: &str = "Another cluster serves at one of its addresses, and may have replaced it. Start and recover \
+                            nothing until you have decided which one to keep, and stopped the other.";
 
 /// Why no endpoint can be examined, and what to check.
 fn why_unreachable(cluster: &Cluster<'_>) -> Explanation {
@@ -116,6 +119,7 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     } else {
         return Vec::new();
     };
+    let advice = if split::has_rival(cluster) { BESIDE_RIVAL } else { advice };
     vec![finding("quorum-lost", Severity::Critical, None, &evidence, advice)]
 }
 
@@ -140,7 +144,8 @@ fn quorum_unreachable(cluster: &Cluster<'_>, unknown: &[&Member<'_>]) -> Finding
         "{check} Recover nothing while they may be running: that would create a second cluster. If they are lost for good, \
          stop a survivor and run `etcdutl recover --data-dir=DIR --dry-run` there."
     );
-    finding("quorum-unreachable", Severity::Critical, None, &evidence, &advice)
+    let advice = if split::has_rival(cluster) { BESIDE_RIVAL } else { &advice };
+    finding("quorum-unreachable", Severity::Critical, None, &evidence, advice)
 }
 
 fn provokes_elections(member: &Member<'_>) -> Option<String> {
@@ -197,7 +202,7 @@ pub(super) fn elections(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     Vec::from_iter(frequent.map(|evidence| finding("frequent-elections", Severity::Warning, None, &evidence, advice)))
 }
 
-pub(super) fn foreign_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+pub(super) fn foreign_endpoints(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let foreign = |probe: &Probe| {
         let is_foreign = |id: &&str| cluster.member(id).is_none() || probe.other_cluster(cluster.evidence).is_some();
         let is_stray = |id: &str| cluster.member(id).is_some_and(|member| member.state == State::Stray);
@@ -206,7 +211,10 @@ pub(super) fn foreign_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Find
             return None;
         }
         let id = probe.member_id().filter(is_foreign)?;
-        let evidence = format!("{} is served by {id}, which is not a member of this cluster.", probe.endpoint);
+        let mut evidence = format!("{} is served by {id}, which is not a member of this cluster.", probe.endpoint);
+        if probe.other_cluster(cluster.evidence).is_some() && !earlier.has(&["two-clusters"]) {
+            evidence += &split::describe(cluster);
+        }
         let advice = "Find out which cluster your clients mean: compare `etcdctl member list` at each endpoint.";
         Some(finding("foreign-endpoint", Severity::Warning, None, &evidence, advice))
     };

@@ -18,6 +18,7 @@ mod quotas;
 mod resources;
 mod settings;
 mod shadow;
+mod split;
 mod stalls;
 mod storage;
 mod symptoms;
@@ -57,6 +58,7 @@ impl Explanation {
 /// situations has a second rule for those, further up. Past events and lasting risks come last.
 const RULES: &[Rule] = &[
     membership::shared_ids,
+    split::two_clusters,
     membership::quorum_of_absent_voters,
     settings::expired_certificates,
     network::wrong_peer_urls,

@@ -6,6 +6,7 @@ mod proof;
 mod resources;
 mod servers;
 mod shadow;
+mod split;
 mod stopping;
 
 use api::pb::quorate::*;

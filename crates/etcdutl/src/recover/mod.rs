@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use api::MemberId;
 use member::cluster::{Member, State};
 use member::internal::assessment::{Assessment, Plan};
+use member::internal::succession::Predecessor;
 use world::DynDisk;
 
 use self::choice::{Choice, latest_members, same_cluster};
@@ -24,7 +25,7 @@ use crate::Failure;
 use crate::log::Logger;
 use crate::print::shell_word;
 use crate::progress::Progress;
-use crate::restore::{Restore, Until, restore_from};
+use crate::restore::{Ancestry, Restore, Until, restore_from};
 
 pub use crate::deprecated::recover::*;
 
@@ -60,9 +61,10 @@ pub struct Options {
 
 /// A stopped member's database, and the WAL to replay onto it.
 pub struct SurvivingData {
-    plan: Box<Plan>,
+    plan: Plan,
     /// Names the backup history that the old cluster wrote.
     pub(crate) origin: Option<backup::state::State>,
+    pub(crate) ancestry: Ancestry,
 }
 
 impl SurvivingData {
@@ -146,9 +148,15 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             display_name(own)
         )
     } else {
+        let cluster = ours
+            .iter()
+            .find_map(|found| found.overview.log.identity)
+            .map(|(cluster, _)| cluster);
+        let dirs = ours.iter().map(|found| found.overview.config.data_dir.as_path());
         let surviving_data = SurvivingData {
-            plan: Box::new(choice.plan.clone()),
+            plan: choice.plan.clone(),
             origin: backup.origin,
+            ancestry: Ancestry::read(disk, Predecessor::new(cluster, own.id(), &state), dirs),
         };
         build(disk, surviving_data, own, &output, request.bump_revision, logger)?
     };

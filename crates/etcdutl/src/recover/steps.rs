@@ -86,6 +86,30 @@ pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> 
     commands
 }
 
+/// How to keep the old members from serving. Empty if there are none. Its commands are for other hosts, so they stand
+/// in the text and not on lines of their own.
+fn fencing(own: &Member, state: &State) -> String {
+    let mut others: Vec<String> = state.members.values().filter(|it| it.id != own.id).map(display_name).collect();
+    if others.is_empty() {
+        return String::new();
+    }
+    others.sort_unstable();
+    let name = display_name(own);
+    let limit = match state.members.get(&own.id) {
+        Some(member) if member.is_learner => "This member was a learner, so they do not stop for it.".to_owned(),
+        Some(_) => format!(
+            "A Quorate member stops only once it reaches {name} at its peer URL; etcd and earlier releases never do."
+        ),
+        None => "This member was removed, so they do not stop for it.".to_owned(),
+    };
+    format!(
+        "\nBefore you start it, fence the old members ({}): if they return, they can form a cluster of their own, and serve \
+         stale data. {limit} On each old host, disable the service (systemctl disable --now etcd) or remove the pod, and \
+         move the data directory aside. Keep a host that you cannot reach powered off, or block its client and peer ports.",
+        others.join(", ")
+    )
+}
+
 /// The next steps for the operator: start the recovered member, then add the others.
 pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String {
     let mut text = format!(
@@ -99,10 +123,7 @@ pub fn describe(file_commands: &[String], own: &Member, state: &State) -> String
         format!("\n  etcdctl member add {name} --learner --peer-urls={urls}")
     });
     let add: String = add.collect();
-    if state.members.get(&own.id).is_some_and(|member| member.is_learner) {
-        text += "\nThis member was a learner, so the old voters can still form a cluster of their own. Before you start it, \
-                 make sure that none of them can serve clients.";
-    }
+    text += &fencing(own, state);
     if !add.is_empty() {
         text += &format!(
             "\nThen add the others one at a time. Start each with empty data and WAL directories and the settings that \

@@ -4,6 +4,7 @@
 //! interrupted restore. The snapshot is read once: the copy is hashed as it grows, and only the pages with membership
 //! and metadata are rewritten.
 
+mod ancestry;
 mod copy;
 mod database;
 mod identity;
@@ -26,6 +27,7 @@ use crate::recover::SurvivingData;
 use crate::{Failure, files};
 
 pub use crate::backup::Until;
+pub(crate) use ancestry::Ancestry;
 pub(crate) use copy::hash;
 pub use database::Ready;
 use identity::Identity;
@@ -109,7 +111,8 @@ pub fn restore_from(
     surviving_data: SurvivingData,
     logger: Logger,
 ) -> Result<Ready, Failure> {
-    restore_source(disk, restore, || Ok(Source::SurvivingData(surviving_data)), logger).map(|(ready, _)| ready)
+    restore_source(disk, restore, || Ok(Source::SurvivingData(Box::new(surviving_data))), logger)
+        .map(|(ready, _)| ready)
 }
 
 fn restore_source(
@@ -197,7 +200,7 @@ fn path_fields(snapshot: &Path, config: &Config) -> [Field<'static>; 4] {
 enum Source {
     File(Snapshot),
     Backup(Box<FromBackup>),
-    SurvivingData(SurvivingData),
+    SurvivingData(Box<SurvivingData>),
 }
 
 struct FromBackup {
@@ -331,6 +334,7 @@ fn write_data_dir(
     let origin = match source {
         Source::File(snapshot) => snapshot.copy(disk, &temp_db, &restore).map(|()| None)?,
         Source::SurvivingData(surviving_data) => {
+            surviving_data.ancestry.record(disk, &config.member_dir(), new_cluster)?;
             surviving_data.fetch(disk, &temp_db).map(|()| surviving_data.origin.clone())?
         }
         Source::Backup(backup) => {

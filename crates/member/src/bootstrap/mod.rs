@@ -13,6 +13,7 @@ pub(crate) mod default_member;
 mod first_contact;
 mod force;
 mod initial;
+pub(crate) mod lineage;
 pub mod offline;
 pub mod repair;
 mod replay;
@@ -254,14 +255,11 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     let clean_stop = CleanStop::new(disk, &config.snap_dir(), &config.wal_dir());
     let (mut database, scan) = open_database(disk, config, clean_stop.is_proven(), unix_ms, &mut notes)?;
     if let Some(scan) = &scan {
-        v2::reconcile(
-            disk,
-            config,
-            scan.scanned.content()?.entries,
-            &scan.snapshot,
-            &mut database,
-            &mut notes,
-        )?;
+        let log = scan.scanned.content()?;
+        v2::reconcile(disk, config, log.entries, &scan.snapshot, &mut database, &mut notes)?;
+        if config.force_new_cluster {
+            force::prepare(config, log.metadata, log.entries, &database)?;
+        }
     }
     let loaded = database.load(disk, config, &mut notes)?;
     // The stored data has passed all checks, so its files may change from here on.
@@ -291,7 +289,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
         Unconfirmed::new(disk, config).remove().map_err(config.disk_error())?;
     }
     if config.force_new_cluster && had_wal {
-        force::new_cluster(config, &mut log, &database, cluster_id, member_id, &mut notes)?;
+        force::new_cluster(disk, config, &mut log, &database, &mut notes)?;
     }
     let (committed, applied) = (
         replay::committed(&log.entries, &log.hard_state),

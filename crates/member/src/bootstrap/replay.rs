@@ -69,7 +69,7 @@ fn check_wal_owner(config: &Config, members: &State, member: MemberId) -> Result
     ))
 }
 
-pub(super) fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError> {
+fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError> {
     if members.removed.contains(&member.0) {
         return Err(OpenError::Removed(format!(
             "member {member} has been permanently removed from the cluster, and member IDs are never reused. To \

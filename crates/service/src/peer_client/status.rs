@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use member::bootstrap::ExistingCluster;
 use member::internal::lifecycle::Status;
+use member::internal::succession::Lineage;
 use net::fetch::Call;
 use prost::Message;
 
@@ -14,6 +15,7 @@ use super::calls::{Peers, cluster_header, members_from_json};
 use super::healing::{EMPTY, REPAIR_PATH};
 
 pub const STATUS_PATH: &str = "/members/status";
+pub const PREDECESSOR_PATH: &str = "/members/predecessor";
 
 /// The encoding of a [`Status`].
 #[derive(Clone, PartialEq, Message)]
@@ -110,6 +112,12 @@ impl Peers {
             }),
             _ => None,
         }
+    }
+
+    /// `None` unless a member responds that has recorded its recovery.
+    pub(crate) async fn lineage(&self, url: &str, timeout: Duration) -> Option<Lineage> {
+        let response = self.request(url, &Call::get(PREDECESSOR_PATH), timeout).await.ok()?;
+        Lineage::decode(&response.body)
     }
 
     /// For etcd and earlier releases.

@@ -14,6 +14,7 @@ use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use member::cluster::Member;
+use member::internal::succession::Lineage;
 use member::lessor::LeaseError;
 use member::replicate::Witness;
 use prost::Message;
@@ -23,7 +24,7 @@ use super::healing::Healing;
 use crate::peer_client::failed_start::{self, FailedStart};
 use crate::peer_client::healing::{RESPONDER, RESTORED};
 use crate::peer_client::secret::SECRET_HASH;
-use crate::peer_client::status::STATUS_PATH;
+use crate::peer_client::status::{PREDECESSOR_PATH, STATUS_PATH};
 use crate::peer_client::{CLUSTER_ID, renewals};
 use crate::peer_client::{Promotion, RemoteHash};
 
@@ -87,11 +88,16 @@ pub trait PeerMember: Send + Sync {
 pub struct PeerEndpoints {
     member: Arc<dyn PeerMember>,
     healing: Option<Healing>,
+    lineage: Option<Lineage>,
 }
 
 impl PeerEndpoints {
     pub fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
-        PeerEndpoints { member, healing: None }
+        PeerEndpoints {
+            member,
+            healing: None,
+            lineage: None,
+        }
     }
 
     pub(crate) fn with_healing(self, healing: Healing) -> PeerEndpoints {
@@ -99,6 +105,10 @@ impl PeerEndpoints {
             healing: Some(healing),
             ..self
         }
+    }
+
+    pub(crate) fn with_lineage(self, lineage: Option<Lineage>) -> PeerEndpoints {
+        PeerEndpoints { lineage, ..self }
     }
 
     /// Routes a request by its path.
@@ -134,6 +144,11 @@ impl PeerEndpoints {
             "/members/max-learners" => match require_method(&method, Method::GET, "GET") {
                 Err(rejection) => *rejection,
                 Ok(()) => response::ok("text/plain", Body::full(self.member.max_learners().to_string())),
+            },
+            PREDECESSOR_PATH => match (require_method(&method, Method::GET, "GET"), &self.lineage) {
+                (_, None) => response::not_found(),
+                (Err(rejection), _) => *rejection,
+                (Ok(()), Some(lineage)) => response::ok("application/json", Body::full(Bytes::from(lineage.encode()))),
             },
             "/members/hashkv" => self.hash_kv(request).await,
             failed_start::PATH => self.failed_start(request).await,

@@ -7,6 +7,7 @@ pub mod join;
 mod member;
 pub mod preflight;
 pub mod removal;
+pub(crate) mod succession;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transport;

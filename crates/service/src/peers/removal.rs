@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use api::MemberId;
 use member::cluster::Member;
-use member::removal::{Address, Probe, ProbeKind, ProbeResult, Reception, RemovalDetector, Step};
+use member::removal::{Address, Probe, ProbeKind, ProbeResult, RETRY_INTERVAL, Reception, RemovalDetector, Step};
 use net::fetch::CallError;
 use parking_lot::Mutex;
 use peer::PeerUrl;
 use telemetry::log::{self, field};
 use tokio::sync::Notify;
 
+use super::succession::Succession;
 use crate::node::Node;
 use crate::peer_client::{LocalIdentity, PeerIdentity};
 
 pub use crate::deprecated::peers_lookout::*;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// etcd's message, which operators search for.
+pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// Whether a peer accepted or rejected this member's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct ReceptionReport {
 pub struct RemovalMonitor {
     detector: Mutex<RemovalDetector>,
     changed: Notify,
+    /// The same signal, for the search for a successor.
+    suspects_changed: Notify,
 }
 
 #[deprecated(note = "renamed to `RemovalMonitor`")]
@@ -48,42 +53,83 @@ impl RemovalMonitor {
         };
         if self.detector.lock().observe((peer, at.to_string()), reception, observed.led) {
             self.changed.notify_one();
+            self.suspects_changed.notify_one();
         }
     }
 }
 
 /// Completes when this member was removed.
 pub async fn watch(monitor: Arc<RemovalMonitor>, node: Arc<Node>, incarnation: u64) {
+    log_removal(&node, &claimants(&monitor, &node, incarnation).await);
+    node.mark_removed();
+}
+
+/// As [`watch`], and also completes when a recovered voter has succeeded this member's cluster.
+pub(crate) async fn watch_with(
+    succession: Arc<Succession>,
+    monitor: Arc<RemovalMonitor>,
+    node: Arc<Node>,
+    incarnation: u64,
+) {
+    let suspects = || succession.observer(&node).suspects(&monitor.detector.lock());
+    let search = async {
+        loop {
+            if let Some(successor) = succession.find(&node, suspects()).await {
+                return successor;
+            }
+            // A membership change makes a suspect too, and sends no signal.
+            let _ = tokio::time::timeout(RETRY_INTERVAL, monitor.suspects_changed.notified()).await;
+        }
+    };
+    tokio::select! {
+        successor = search => succession.yield_to(&node, successor).await,
+        claimants = claimants(&monitor, &node, incarnation) => {
+            // A forced member's claim can be accepted first. This member must stay down then too.
+            let mut suspects = suspects();
+            suspects.retain(|suspect| claimants.contains(&suspect.address));
+            match succession.find(&node, suspects).await {
+                Some(successor) => succession.yield_to(&node, successor).await,
+                None => log_removal(&node, &claimants),
+            }
+        }
+    }
+    node.mark_removed();
+}
+
+/// Completes with the members that have removed this one.
+async fn claimants(monitor: &RemovalMonitor, node: &Arc<Node>, incarnation: u64) -> Vec<Address> {
     let local = LocalIdentity {
         cluster: node.cluster_id(),
         id: node.member_id(),
         life: incarnation,
     };
-    let claimants = loop {
+    loop {
         let members = node.cluster().members();
         let step = monitor.detector.lock().step(node.now(), &members, node.progress().leader() != 0);
         match step {
             Step::Probe(probe) => {
-                let result = run_probe(&node, local, &probe).await.unwrap_or(ProbeResult::Inconclusive);
+                let result = run_probe(node, local, &probe).await.unwrap_or(ProbeResult::Inconclusive);
                 monitor.detector.lock().probed(node.now(), &probe, result);
             }
             Step::Wait(Some(time)) => tokio::time::sleep(time).await,
             Step::Wait(None) => monitor.changed.notified().await,
-            Step::Stop(claimants) => break claimants,
+            Step::Stop(claimants) => return claimants,
         }
-    };
+    }
+}
+
+fn log_removal(node: &Node, claimants: &[Address]) {
     let by: Vec<String> = claimants.iter().map(|(id, url)| format!("{id} at {url}")).collect();
     let advice = "its data is unchanged: keep it until you are sure that the other members have all of it. To continue \
                   with this data instead, stop the members that removed this one, then restart it";
     log::error(
-        "the member has been permanently removed from the cluster",
+        REMOVED,
         &[
-            field("local-member-id", local.id.to_string()),
+            field("local-member-id", node.member_id().to_string()),
             field("removed-by", by.join(", ")),
             field("advice", advice),
         ],
     );
-    node.mark_removed();
 }
 
 async fn run_probe(node: &Arc<Node>, local: LocalIdentity, probe: &Probe) -> Option<ProbeResult> {
@@ -121,8 +167,8 @@ fn log_responder(members: &[Member], (id, url): &Address, reception: Reception, 
     let (text, advice) = match (reception, is_expected) {
         (Reception::Removed, _) => (
             "a peer claims that this member was removed from the cluster",
-            "this member continues unless other peers confirm it; a member that was started with --force-new-cluster \
-             claims this too",
+            "this member continues unless other peers confirm it, or that peer proves to be a voter that was \
+             recovered with --force-new-cluster",
         ),
         // It will know this member as soon as it has caught up.
         (_, true) => return,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::MemberId;
+use api::{MemberId, Term};
 use audit::Audit;
 use config::Config;
 use config::internal::Feature;
@@ -19,13 +19,14 @@ use world::DynDisk;
 use world::os::OsClock;
 
 use super::RunError;
-use super::open::{Opened, unix_time};
+use super::open::{Opened, succession_files, unix_time};
 use crate::auth::AuthConfig;
 use crate::node::Node;
 use crate::peers::Peers;
 use crate::peers::first_contact::Gate;
 use crate::peers::healing::Healing;
 use crate::peers::removal::RemovalMonitor;
+use crate::peers::succession::Succession;
 use crate::peers::transport::{MemberHost, PeerTransport};
 use crate::report::{self, changes};
 use crate::threads::{Machines, Queues, Settings};
@@ -36,6 +37,7 @@ pub struct Assembled {
     pub node: Arc<Node>,
     pub transport: PeerTransport,
     pub removal: Arc<RemovalMonitor>,
+    pub succession: Arc<Succession>,
     /// Distinguishes this process from others that run on a copy of its data.
     pub incarnation: u64,
     pub machines: Machines,
@@ -66,6 +68,8 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let contact = FirstContact::new(opened.member_id, opened.cluster_id, opened.members_at_commit);
     let contact = unconfirmed.exists()?.then_some(contact);
     let config = &prepared.config;
+    let term = Term(opened.start.hard_state.term());
+    let succession = Succession::start(succession_files(&disk, config), opened.cluster_id, opened.member_id, term)?;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
@@ -104,6 +108,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         node,
         transport,
         removal,
+        succession: Arc::new(succession),
         incarnation,
         machines,
         queues,

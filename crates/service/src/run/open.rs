@@ -9,6 +9,7 @@ use config::startup::Prepared;
 use config::{Config, InitialCluster, discovery};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
 use member::internal::lifecycle::Entry;
+use member::internal::succession;
 use member::repair::{Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
 use telemetry::log::{self, field};
@@ -135,6 +136,10 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         check_added_as_learner(config, cluster)?;
     }
     let mut member_config = member_config(&prepared, existing);
+    if let Some(rivals) = succession_files(&disk, config).before_start(&member_config)? {
+        let checked = preflight::check_recovered(&peers, &rivals, leader_timeout(config)).await;
+        checked.map_err(RunError::Peers)?;
+    }
     match &entry {
         Entry::Stored
             if config.auto_join && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? =>
@@ -190,6 +195,17 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     }))
 }
 
+/// With an absolute path, because an operator runs the commands that name these files in another directory.
+pub fn succession_files(disk: &DynDisk, config: &Config) -> succession::Files {
+    let member_dir = config.data_dir_path().join("member");
+    succession::Files::new(disk, &std::path::absolute(&member_dir).unwrap_or(member_dir))
+}
+
+/// Long enough for the other members to elect a new leader if they have just lost this one.
+fn leader_timeout(config: &Config) -> Duration {
+    Duration::from_secs(1) + 3 * config.election()
+}
+
 /// A shadow that was added without `--learner` would take part in the quorum.
 fn check_added_as_learner(config: &Config, cluster: &ExistingCluster) -> Result<(), RunError> {
     let is_own = |url: &String| config.initial_advertise_peer_urls.iter().any(|own| own.to_string() == *url);
@@ -230,8 +246,7 @@ async fn open_directory(
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
             Err(OpenError::Others(cluster, others)) => {
-                // Long enough for the others to elect a new leader if they have just lost this member.
-                let timeout = Duration::from_secs(1) + 3 * prepared.config.election();
+                let timeout = leader_timeout(&prepared.config);
                 let checked = preflight::check_others_have_no_leader(peers, cluster, &others, timeout).await;
                 checked.map_err(RunError::Peers)?;
                 config.others_given_up = true;

@@ -25,6 +25,7 @@ use crate::background;
 use crate::backup::{self, Backup};
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
+use crate::peers::succession::Succession;
 use crate::peers::transport::{PeerListenerConfig, PeerTransport, listen};
 use crate::peers::{NodeMember, PeerEndpoints, preflight, removal};
 use crate::queues::LogCommand;
@@ -62,6 +63,7 @@ pub struct RunningMember {
     exporting: Option<JoinHandle<()>>,
     pub gate: Arc<Gate>,
     unconfirmed: Unconfirmed,
+    succession: Arc<Succession>,
     _scrubbing: Option<Sender<()>>,
     _transport: PeerTransport,
 }
@@ -79,6 +81,7 @@ impl RunningMember {
             node,
             transport,
             removal,
+            succession,
             incarnation,
             machines,
             queues,
@@ -100,7 +103,7 @@ impl RunningMember {
         node.record_rejected_handshakes();
         background::versions::limit(&node, config);
         let endpoints = PeerEndpoints::new(Arc::new(NodeMember::new(node.clone())));
-        let endpoints = Arc::new(endpoints.with_healing(healing));
+        let endpoints = Arc::new(endpoints.with_healing(healing).with_lineage(succession.lineage.clone()));
         let verify_client_san = !config.peer_skip_client_san_verification;
         let listener_config =
             PeerListenerConfig::new(transport.raft().clone(), endpoints, prepared.tls.peers.clone(), verify_client_san);
@@ -127,7 +130,7 @@ impl RunningMember {
             preflight::warn_if_flags_differ(&local, &config.name, &advertised);
         }
         let threads = threads::start(node.clone(), machines, queues, settings.clone());
-        tokio::spawn(removal::watch(removal, node.clone(), incarnation));
+        tokio::spawn(removal::watch_with(succession.clone(), removal, node.clone(), incarnation));
         background::start(&node, &prepared, &files);
         let scrub_interval = Some(config.scrub_interval.to_std()).filter(|interval| !interval.is_zero());
         let mut member = RunningMember {
@@ -137,6 +140,7 @@ impl RunningMember {
             settings: settings.clone(),
             gate,
             unconfirmed,
+            succession,
             prepared,
             node,
             threads,
@@ -241,6 +245,9 @@ impl RunningMember {
         if let Some(exporting) = self.exporting.take() {
             let _ = tokio::time::timeout(TRACE_FLUSH_TIMEOUT, exporting).await;
         }
+        if self.succession.is_superseded() {
+            log_last_revision(&self.node).await;
+        }
         let name = self.prepared.config.name.clone();
         drop(self);
         log::info("closed etcd server", &[field("name", &name)]);
@@ -255,6 +262,26 @@ impl Drop for RunningMember {
         }
         self.threads.stop();
     }
+}
+
+/// Tells the operator whether this member has writes that its successor lacks. It may have just started, and still
+/// replay its WAL.
+async fn log_last_revision(node: &Node) {
+    let progress = node.progress();
+    let replayed = async {
+        while progress.applied() < progress.committed() {
+            tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, replayed).await;
+    log::warn(
+        "stopped for a recovered cluster; the data directory is kept",
+        &[
+            field("last-revision", node.store().revision()),
+            field("applied-index", progress.applied().0),
+            field("commit-index", progress.committed().0),
+        ],
+    );
 }
 
 /// Defragments before clients are served, if the free space reaches `--bootstrap-defrag-threshold-megabytes`.

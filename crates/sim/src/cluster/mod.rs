@@ -13,6 +13,7 @@
 //! | `faults`, `disks`, `damage` | fault injection; corruption that startup must refuse; damage that a member heals |
 //! | `lifecycle` | the driver of `member::internal::lifecycle`: formation, repairs and joins |
 //! | `operator`, `membership`, `restore`, `housekeeping` | the operator's actions |
+//! | `succession` | separate runs, in which old members return after a recovery |
 //! | `injected` | bugs in the driver that the checks must catch |
 //! | `clients`, `generator`, `watchers`, `requests`, `calls` | the workload, and its delivery to members |
 //! | `invariants`, `observe`, `replay` | the checks after each step and each start |
@@ -49,6 +50,7 @@ mod requests;
 mod restore;
 mod rng;
 mod run;
+pub(crate) mod succession;
 mod trace;
 mod transport;
 mod watchers;

@@ -27,7 +27,8 @@ impl Cluster {
     }
 
     /// Makes a member's address respond like a `--force-new-cluster` copy, which tells all other members that they were
-    /// removed. Lasts until the partitions heal.
+    /// removed. Lasts until the partitions heal. It tests that a claim alone stops no member, so it offers no proof
+    /// of a recovery; `succession` has the runs with that proof.
     pub(super) fn start_impostor(&mut self) {
         let Some(host) = self.options.policies.impostor.filter(|_| self.options.fault_every > 0) else {
             return;

@@ -1,6 +1,7 @@
 //! Tests the simulated cluster: the invariants hold, runs are deterministic, and injected bugs are caught.
 
 mod injected_bugs;
+mod succession;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

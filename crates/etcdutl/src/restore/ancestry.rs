@@ -1,0 +1,32 @@
+//! Names the old cluster in a recovered data directory, so that its members stop when they return.
+
+use std::path::Path;
+
+use member::bootstrap::restore::RestoredCluster;
+use member::internal::succession::{Files, Lineage, Predecessor};
+use world::DynDisk;
+
+use crate::Failure;
+
+pub(crate) struct Ancestry {
+    predecessor: Predecessor,
+    /// Of the surviving members that had been recovered before.
+    earlier: Vec<Lineage>,
+}
+
+impl Ancestry {
+    /// An unreadable record of an earlier recovery does not prevent this one.
+    pub fn read<'d>(disk: &DynDisk, predecessor: Predecessor, data_dirs: impl Iterator<Item = &'d Path>) -> Ancestry {
+        let earlier = data_dirs.filter_map(|dir| Files::new(disk, &dir.join("member")).lineage().ok()?);
+        Ancestry {
+            predecessor,
+            earlier: earlier.collect(),
+        }
+    }
+
+    pub(super) fn record(&self, disk: &DynDisk, member_dir: &Path, new: &RestoredCluster) -> Result<(), Failure> {
+        let lineage = Lineage::new(new.cluster_id, new.member_id, self.predecessor.clone(), &self.earlier);
+        let recorded = Files::new(disk, member_dir).record_recovered(&lineage);
+        recorded.map_err(|error| Failure::new(compat::errno::at_path("write", member_dir, &error)))
+    }
+}

@@ -1,0 +1,200 @@
+//! After a recovery, one cluster serves: old members stop for a recovered voter, and an operator can undo that.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use api::pb::etcdserverpb as pb;
+use etcdutl::recover::{Recover, recover};
+use serde_json::Value;
+use world::DynDisk;
+use world::os::OsDisk;
+
+use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags};
+use testkit::wait::WAIT_TIMEOUT;
+
+const FORCE: &str = "--force-new-cluster";
+
+async fn start(dir: &Path, extra: &[(&'static str, &str)]) -> Cluster {
+    let fast = [("heartbeat-interval", "50"), ("election-timeout", "500")];
+    let cluster = Cluster::start_with(dir, None, &[&fast, extra].concat());
+    for index in 0..3 {
+        cluster.put(index, "owner", "old").await;
+    }
+    cluster.wait_for_convergence().await;
+    cluster
+}
+
+fn shell(command: &str) {
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
+}
+
+/// Runs `etcdutl recover`, and the commands that put its result in place.
+fn recover_in_place(cluster: &Cluster, index: usize) {
+    let request = Recover {
+        data_dir: cluster.specs[index].data.clone(),
+        compare: Vec::new(),
+        output_dir: None,
+        bump_revision: 1000,
+    };
+    let disk: DynDisk = std::sync::Arc::new(OsDisk::default());
+    let report = recover(&disk, &request, etcdutl::log::nowhere).unwrap();
+    assert!(report.contains("fence the old members"), "{report}");
+    report.lines().filter(|line| line.starts_with("  mv ")).for_each(shell);
+}
+
+fn restart_with(cluster: &mut Cluster, index: usize, flags: &[&str]) {
+    let usual = cluster.specs[index].arguments.clone();
+    cluster.specs[index]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .extend(flags.iter().map(|flag| (*flag).to_owned()));
+    cluster.restart(index);
+    cluster.specs[index].arguments = usual;
+}
+
+/// Returns the log, and empties it.
+fn await_exit(cluster: &mut Cluster, index: usize, code: i32) -> String {
+    let status = cluster.members[index].take().unwrap().wait_for_exit(WAIT_TIMEOUT);
+    let log = cluster.log(index);
+    assert_eq!(status.code(), Some(code), "{log}");
+    fs::write(&cluster.specs[index].log, "").unwrap();
+    log
+}
+
+fn logged(log: &str, field: &str) -> Value {
+    let value = |line| serde_json::from_str::<Value>(line).ok()?.get(field).cloned();
+    log.lines().rev().find_map(value).unwrap_or_else(|| panic!("no {field}: {log}"))
+}
+
+/// Stops the recovered m0, and follows the advice of the other two, which a restart alone does not bring back.
+fn undo(cluster: &mut Cluster) {
+    cluster.kill(0);
+    fs::rename(&cluster.specs[0].data, cluster.specs[0].data.with_extension("mistake")).unwrap();
+    for index in [1, 2] {
+        cluster.restart(index);
+        let refusal = logged(&await_exit(cluster, index, 0), "error");
+        shell(refusal.as_str().unwrap().split('`').nth(1).unwrap());
+        cluster.restart(index);
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_mistaken_recovery_is_refused_overridden_and_undone() {
+    let dir = tempfile::Builder::new().prefix("it's ").tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[("auto-join", "true"), ("auto-join-insecure", "true")]).await;
+    cluster.kill(0);
+    cluster.put(1, "missed", "kept").await;
+    cluster.wait_for_convergence().await;
+    let revision = cluster.status(1).await.header.unwrap().revision;
+    recover_in_place(&cluster, 0);
+    cluster.restart(0);
+    assert!(await_exit(&mut cluster, 0, 1).contains("still has a leader"));
+
+    restart_with(&mut cluster, 0, &[FORCE, FORCE]);
+    cluster.put(0, "owner", "new").await;
+    for index in [1, 2] {
+        assert_eq!(logged(&await_exit(&mut cluster, index, 0), "last-revision"), revision);
+    }
+
+    undo(&mut cluster);
+    let data = &cluster.specs[0].data;
+    fs::rename(format!("{}.lost", data.display()), data).unwrap();
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "missed", false).await.as_deref(), Some("kept"));
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
+}
+
+/// The force has rewritten the member's WAL, so it returns as a new member.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_mistaken_force_stops_a_working_majority_and_is_undone() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    let id = cluster.status(0).await.header.unwrap().member_id;
+    cluster.kill(0);
+    cluster.put(1, "missed", "kept").await;
+    restart_with(&mut cluster, 0, &[FORCE, FORCE]);
+    for index in [1, 2] {
+        assert!(await_exit(&mut cluster, index, 0).contains("permanently removed"));
+    }
+
+    undo(&mut cluster);
+    let url = |index: usize| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port);
+    let _: pb::MemberRemoveResponse = cluster.call(1, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![url(0)],
+        is_learner: false,
+    };
+    let _: pb::MemberAddResponse = cluster.call(1, MEMBER_ADD, &add).await;
+    cluster.wait_for_convergence().await;
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", url(index))).join(",");
+    let flags = flags(0, &cluster.specs[0], "http", &initial, "existing");
+    configure(&mut cluster.specs[0], dir.path(), 0, &flags, ConfigStyle::Equals);
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "missed", false).await.as_deref(), Some("kept"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_recovered_member_restarts_beside_an_old_leader_and_stops_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[("peer-auto-tls", "true")]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    recover_in_place(&cluster, 0);
+    cluster.restart(0);
+    cluster.put(0, "owner", "new").await;
+    cluster.kill(0);
+    (1..3).for_each(|index| cluster.restart(index));
+    cluster.put(1, "owner", "stale").await;
+    cluster.restart(0);
+    for index in [1, 2] {
+        await_exit(&mut cluster, index, 0);
+    }
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("new"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_second_survivor_does_not_start_beside_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    (0..2).for_each(|index| recover_in_place(&cluster, index));
+    cluster.restart(0);
+    cluster.put(0, "owner", "new").await;
+    cluster.restart(1);
+    restart_with(&mut cluster, 2, &[FORCE]);
+    for index in [1, 2] {
+        assert!(await_exit(&mut cluster, index, 1).contains("still has a leader"));
+    }
+}
+
+/// An ordinary removal is no recovery.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_that_was_removed_while_down_stops_on_one_serving_peers_claim() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    let id = cluster.status(2).await.header.unwrap().member_id;
+    let moved = cluster.status(1).await.header.unwrap().member_id;
+    cluster.kill(2);
+    cluster.put(0, "owner", "two").await;
+    let _: pb::MemberRemoveResponse = cluster.call(0, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+    // The removed member then finds only m0, which still lists m1.
+    cluster.specs[1].peer_port = testkit::ports::free_port();
+    let url = format!("http://127.0.0.1:{}", cluster.specs[1].peer_port);
+    let update = pb::MemberUpdateRequest {
+        id: moved,
+        peer_ur_ls: vec![url.clone()],
+    };
+    let _: pb::MemberUpdateResponse = cluster.call(0, "/etcdserverpb.Cluster/MemberUpdate", &update).await;
+    cluster.kill(1);
+    restart_with(&mut cluster, 1, &[&format!("--listen-peer-urls={url}")]);
+    cluster.put(1, "owner", "moved").await;
+    cluster.restart(2);
+    assert!(await_exit(&mut cluster, 2, 0).contains("permanently removed"));
+    assert!(!cluster.specs[2].data.join("member/superseded").exists());
+}
