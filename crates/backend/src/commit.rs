@@ -117,6 +117,7 @@ impl Committer {
         }
         self.failed = true;
         let shared = self.slot.load_full();
+        shared.before_commit();
         // With larger pages, a step must not write more, or WAL syncs would wait for it.
         let scaled = max_pages / (shared.db.page_size() / 4096).max(1);
         let reclaimed = shared.db.reclaim(scaled.max(max_pages.min(8))).map_err(BackendError::from);
@@ -140,6 +141,7 @@ fn write(
     sealed: &EpochView,
     on_stage: &mut dyn FnMut(Stage),
 ) -> Result<Option<Arc<Checks>>, BackendError> {
+    shared.before_commit();
     fail::point("beforeStartDBTxn");
     let mut tx = shared.db.begin_write();
     fail::point("afterStartDBTxn");

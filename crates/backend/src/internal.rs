@@ -3,4 +3,4 @@
 pub use bolt::internal::previous_commit;
 
 pub use crate::checksums::last_index::last_consistent_index;
-pub use crate::checksums::unverified_marker;
+pub use crate::checksums::{DiskCheck, Record, unverified_marker};

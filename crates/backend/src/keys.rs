@@ -19,6 +19,12 @@ impl<'v> KeyReader<'v> {
         self.checked(key, value, &mut None)
     }
 
+    /// Whether a lookup finds this revision in the file, intact or not, so that a commit can delete it.
+    #[doc(hidden)]
+    pub fn is_stored(&self, key: RevisionKey) -> bool {
+        matches!(key.with_bytes(|bytes| self.bucket.get(bytes)), Ok(Some(_)))
+    }
+
     /// Verifies the result of a lookup in the file. `after` holds the checksums that follow the previous lookup's.
     fn checked(
         &self,

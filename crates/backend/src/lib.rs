@@ -52,7 +52,7 @@ pub use open::Options;
 pub use records::RecordSum;
 pub use view::{ReadView, Value, Visit};
 
-use checksums::{Checks, Journal, Started, Startup};
+use checksums::{Checks, Journal, Record, Started, Startup};
 use pending::{Epoch, EpochView};
 use view::State;
 use world::recovery::{RecoveryPath, mark};
@@ -174,25 +174,44 @@ impl Backend {
         view: &'v ReadView,
         visit: &mut dyn FnMut(&'v [u8], &'v [u8]),
     ) -> Result<(), BackendError> {
-        let shared = self.slot.load_full();
-        let mut walk = |check: &mut dyn FnMut(&[u8], &[u8])| {
-            let mut both = |key: &'v [u8], value: &'v [u8]| {
-                check(key, value);
+        self.read_records(view, |key, record| match record {
+            Record::Value(value) => {
                 visit(key, value);
-            };
+                Ok(())
+            }
+            Record::Outline(_) => Err(checksums::mismatch(key)),
+        })
+    }
+
+    /// As [`Backend::read_keys`], for a caller that can use an outline instead of a corrupt value. After an error, also
+    /// one from `visit`, the checksum file is unchanged.
+    #[doc(hidden)]
+    pub fn read_records<'v, E: From<BackendError>>(
+        &self,
+        view: &'v ReadView,
+        mut visit: impl FnMut(&'v [u8], Record<'v>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let shared = self.slot.load_full();
+        let walk = |each: &mut dyn FnMut(&'v [u8], &'v [u8])| -> Result<(), BackendError> {
             let entries = view.keys()?.entries()?;
-            if !shared.db.finish_walk(view.base(), &mut both)? {
+            if !shared.db.finish_walk(view.base(), &mut |key, value| each(key, value))? {
                 for entry in entries {
                     let (key, value) = entry?;
-                    both(key, value);
+                    each(key, value);
                 }
             }
             Ok(())
         };
         let Some(startup) = shared.startup.lock().take() else {
-            return walk(&mut |_, _| {});
+            let mut visited = Ok(());
+            walk(&mut |key, value| {
+                if visited.is_ok() {
+                    visited = visit(key, Record::Value(value));
+                }
+            })?;
+            return visited;
         };
-        shared.start_checks(startup.finish(&shared.db, walk)?);
+        shared.start_checks(startup.finish(&shared.db, walk, visit)?);
         Ok(())
     }
 
@@ -209,9 +228,9 @@ impl Backend {
         self.slot.load().journal.get().is_some_and(|journal| !journal.is_scanned)
     }
 
-    /// The first damage that a read of this database has found.
+    /// The first damage that a read of this database has found, unless a check of the disk has passed since.
     pub fn damage(&self) -> Option<String> {
-        let found = || self.slot.load().state.load().checks.as_ref()?.damage.get().cloned();
+        let found = || self.slot.load().state.load().checks.as_ref()?.damage.first();
         self.read_error().or_else(found)
     }
 
@@ -363,9 +382,15 @@ impl Shared {
     ) {
         let file = journal.clone();
         checks.journal = Some(journal.clone());
-        self.db.announce_commits(move |commit| journal.lock().announce(commit));
+        let findings = checks.damage.clone();
+        self.db
+            .label_commits(move |commit| journal.lock().announce(commit, findings.is_suspect()));
         self.journal.get_or_init(|| OpenJournal { file, rebuilt, is_scanned });
         self.rebase(Some(Arc::new(checks)));
+    }
+
+    pub(crate) fn before_commit(&self) {
+        self.startup.lock().iter_mut().for_each(Startup::before_commit);
     }
 
     /// A commit that met a corrupt page would meet it again after a restart, unless that scans the database.

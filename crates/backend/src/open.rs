@@ -59,7 +59,7 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
         settled: options.settled,
     };
     let db = Db::open(disk, path, bolt_options)?;
-    let begin = |checksums| Startup::begin(disk, checksums, path, &db.begin_read(), options.read_only);
+    let begin = |checksums| Startup::begin(disk, checksums, path, &db, options.read_only);
     let startup = options.checksums.as_ref().map(begin).transpose()?;
     if !options.read_only {
         create_buckets(&db)?;

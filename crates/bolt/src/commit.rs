@@ -89,7 +89,7 @@ impl WriteTx<'_> {
         let writer: &mut Writer = &mut self.writer;
         if let Some(announce) = &mut writer.announce {
             let pages = |run: &Run| run.start..run.end();
-            announce(Announcement {
+            writer.label = announce(Announcement {
                 fingerprint: prepared.meta.fingerprint(),
                 size: prepared.meta.bytes(),
                 allocated: prepared.segments.iter().map(|segment| pages(&segment.run)).collect(),
@@ -334,6 +334,7 @@ fn write_out(writer: &mut Writer, base: &Version, prepared: &mut Prepared) -> Re
     }
     let mut page = vec![0; handle.page_size];
     meta.encode(meta.page(), &mut page);
+    page[crate::label::PLACE].copy_from_slice(&writer.label);
     let offset = meta.page() * page_size;
     handle
         .file

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::freelist::Freelist;
+use crate::label::Label;
 use crate::merge::MergeCursor;
 use crate::open::DeferredWalk;
 use crate::reclaim::Plan;
@@ -88,7 +89,9 @@ pub(crate) struct Writer {
     pub merge_cursor: MergeCursor,
     pub plan: Option<Plan>,
     pub deferred: Option<DeferredWalk>,
-    pub announce: Option<Box<dyn FnMut(Announcement) + Send>>,
+    pub announce: Option<Box<dyn FnMut(Announcement) -> Label + Send>>,
+    /// For the meta page of the commit in progress.
+    pub label: Label,
 }
 
 impl Db {
@@ -118,6 +121,7 @@ impl Db {
                 plan: None,
                 deferred: None,
                 announce: None,
+                label: Label::default(),
             }),
             options,
         }
@@ -143,8 +147,11 @@ impl Db {
     }
 
     /// Calls `announce` for each later commit, before any of its pages is written.
-    pub fn announce_commits(&self, announce: impl FnMut(Announcement) + Send + 'static) {
-        self.writer.lock().announce = Some(Box::new(announce));
+    pub fn announce_commits(&self, mut announce: impl FnMut(Announcement) + Send + 'static) {
+        self.label_commits(move |commit| {
+            announce(commit);
+            Label::default()
+        });
     }
 
     /// Makes an empty commit, so that both meta pages describe the current state. Call it after building a file in

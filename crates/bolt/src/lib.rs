@@ -37,6 +37,7 @@ mod freelist;
 mod image;
 #[doc(hidden)]
 pub mod internal;
+mod label;
 mod merge;
 mod meta;
 mod occupants;

@@ -16,6 +16,10 @@ pub mod lifecycle {
     pub use crate::lifecycle::*;
 }
 
+pub mod recheck {
+    pub use crate::maintenance::recheck::*;
+}
+
 pub mod shadow {
     pub use crate::shadow::*;
 }

@@ -229,8 +229,13 @@ impl CompactJob {
         for group in records.chunks(PREFETCH_RECORDS) {
             keys.prefetch(group.iter().map(|record| record.at));
             for record in group {
+                let stored = match reader.get_header(record) {
+                    // Deleting the record removes the damage. Its prefix is unknown, and counts it until the next startup.
+                    Err(_) if keys.is_stored(record.at) => continue,
+                    stored => stored?,
+                };
                 // Startup has parsed every older record, and the writer has encoded the others.
-                if let Some(stored) = reader.get_header(record)?
+                if let Some(stored) = stored
                     && let Ok(kv) = Kv::parse(stored.as_slice())
                 {
                     self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));

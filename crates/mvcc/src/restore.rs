@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use api::{LeaseId, Revision};
+use backend::internal::Record;
 use backend::{Backend, BackendError, Bucket, ReadView, RevisionKey, schema};
 use bytes::Bytes;
 
@@ -130,18 +131,24 @@ impl RecordLoader {
     }
 
     fn from_scan(backend: &Backend, view: &ReadView) -> Result<RecordLoader, MvccError> {
-        let (mut loader, mut batch, mut outcome) = (RecordLoader::new(), Vec::with_capacity(INDEX_BATCH), Ok(()));
-        backend.read_keys(view, &mut |key, value| {
-            if outcome.is_ok() {
-                let at = RevisionKey::parse(key).ok_or_else(|| MvccError::NotARevision(key.to_vec()));
-                let sized = Kv::parse(value).map(|kv| (kv.clone(), kv.size()));
-                outcome = at.and_then(|at| loader.entry(at, sized)).map(|entry| batch.push(entry));
+        let (mut loader, mut batch) = (RecordLoader::new(), Vec::with_capacity(INDEX_BATCH));
+        backend.read_records(view, |key, record| -> Result<(), MvccError> {
+            let at = RevisionKey::parse(key).ok_or_else(|| MvccError::NotARevision(key.to_vec()))?;
+            match record {
+                Record::Value(value) => {
+                    batch.push(loader.entry(at, Kv::parse(value).map(|kv| (kv.clone(), kv.size())))?)
+                }
+                Record::Outline(outline) => {
+                    loader.add(&mut batch);
+                    let entry = loader.entry(at, parse_outline(&outline))?;
+                    loader.add(&mut vec![entry]);
+                }
             }
             if batch.len() == INDEX_BATCH {
                 loader.add(&mut batch);
             }
+            Ok(())
         })?;
-        outcome?;
         loader.add(&mut batch);
         Ok(loader)
     }

@@ -75,7 +75,8 @@ impl Records {
     ///
     /// # Errors
     /// If one cannot be opened.
-    pub(crate) fn open_live(
+    #[doc(hidden)]
+    pub fn open_live(
         disk: &DynDisk,
         dir: &Path,
         names: &[SegmentName],

@@ -61,6 +61,13 @@ pub trait Disk: Send + Sync + 'static {
     fn is_created_after(&self, _path: &Path, _other: &Path) -> bool {
         false
     }
+    /// Reads a range of a file from the device, bypassing the page cache. It fails if the file system cannot do that.
+    #[doc(hidden)]
+    fn read_uncached(&self, path: &Path, bytes: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut content = vec![0; (bytes.end - bytes.start) as usize];
+        self.open(path, OpenMode::Read)?.read_exact_at(&mut content, bytes.start)?;
+        Ok(content)
+    }
     /// The memory page size, which a new database uses as its page size.
     fn page_size(&self) -> usize;
 

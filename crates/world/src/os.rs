@@ -112,6 +112,22 @@ impl Disk for OsDisk {
         compare().unwrap_or(false)
     }
 
+    fn read_uncached(&self, path: &Path, bytes: Range<u64>) -> io::Result<Vec<u8>> {
+        /// Direct I/O needs an address, an offset and a length that are multiples of the block size.
+        const MAX_BLOCK_BYTES: usize = 64 << 10;
+        let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+        let skipped = (bytes.start % MAX_BLOCK_BYTES as u64) as usize;
+        let needed = skipped + (bytes.end - bytes.start) as usize;
+        let len = needed.next_multiple_of(MAX_BLOCK_BYTES);
+        let mut buffer = vec![0_u8; len + MAX_BLOCK_BYTES];
+        let padding = buffer.as_ptr().align_offset(MAX_BLOCK_BYTES);
+        let aligned = &mut buffer[padding..][..len];
+        if file.read_at(aligned, bytes.start - skipped as u64)? < needed {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(aligned[skipped..needed].to_vec())
+    }
+
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))

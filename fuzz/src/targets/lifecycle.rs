@@ -49,6 +49,7 @@ const LOCAL: Local = Local {
     database_bytes: COPY_BYTES,
     has_wal: true,
     has_wal_room: true,
+    is_disproved: false,
     since_last_repair: None,
     is_replacing: false,
 };
@@ -278,7 +279,11 @@ impl Driver {
             Action::Fetch(part) => Event::Fetched(Ok(self.fetch(&part, rng))),
             Action::Store(task) => self.store(task),
             Action::CheckBackup | Action::CompareHashes { .. } | Action::Stop(_) => Event::Done(Ok(())),
-            Action::Contact(_) | Action::Confirm | Action::AskForPromotion(_) | Action::Checkpoint => {
+            Action::Contact(_)
+            | Action::Confirm
+            | Action::AskForPromotion(_)
+            | Action::Checkpoint
+            | Action::EndQuarantine => {
                 panic!("{action:?} is no step of a join or of a database's repair")
             }
         })
@@ -389,9 +394,9 @@ impl Driver {
             }
             Task::VerifyCopy => self.is_copy_verified = self.missing_bytes == 0,
             Task::DropCopy => self.is_copy_verified = false,
-            Task::InstallCopy(_) => assert!(self.is_copy_verified, "an incomplete or unverified copy is installed"),
+            Task::InstallCopy { .. } => assert!(self.is_copy_verified, "an incomplete or unverified copy is installed"),
             Task::Salvage => return Event::Salvaged(Err("no commit is intact".to_owned())),
-            Task::Record(_) | Task::MarkReplacing | Task::SetAside(_) | Task::DiscardUnconfirmed => {}
+            Task::Record(_) | Task::Release | Task::MarkReplacing | Task::SetAside(_) | Task::DiscardUnconfirmed => {}
         }
         Event::Done(Ok(()))
     }

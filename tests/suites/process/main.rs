@@ -36,6 +36,7 @@ mod os_resources;
 mod peer_identity;
 mod permissions;
 mod proxy;
+mod quarantine;
 mod quorum_checks;
 mod quorum_loss;
 mod quotas;

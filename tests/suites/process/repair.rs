@@ -64,13 +64,13 @@ pub async fn read_setting(cluster: &Cluster, index: usize) -> Result<bool, Strin
     Ok(response.kvs[0].value == setting())
 }
 
-async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str) {
+pub async fn wait_for_metric(cluster: &Cluster, index: usize, line: &str) {
     let address = format!("127.0.0.1:{}", cluster.specs[index].client_port);
     let has_line = async || ensure(http(&address, "GET /metrics HTTP/1.1").unwrap_or_default().contains(line), line);
     until(has_line, || cluster.log(index)).await;
 }
 
-async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
+pub async fn wait_for_line(cluster: &Cluster, index: usize, text: &str) {
     wait_for_log(cluster.members[index].as_ref().unwrap(), text, 1).await;
 }
 
@@ -394,22 +394,6 @@ async fn a_large_database_is_verified_after_startup() {
     assert_eq!(cluster.get(0, "other", false).await.as_deref(), Some("intact"));
     assert!(read_setting(&cluster, 0).await.unwrap_err().contains(DATA_LOSS));
     assert_eq!(cluster.log(0).matches(UNSCANNED).count(), 2, "a quarantined member scans");
-}
-
-#[tokio::test]
-async fn a_physical_compaction_fails_at_a_corrupt_key() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = lone_member(dir.path());
-    cluster.put(0, "replicas=3", &" ".repeat(9000)).await;
-    let defragment = pb::DefragmentRequest::default();
-    let _: pb::DefragmentResponse = cluster.call(0, "/etcdserverpb.Maintenance/Defragment", &defragment).await;
-    damage(&cluster.specs[0]).await;
-    cluster.put(0, "replicas=3", "overwritten").await;
-    let revision = cluster.status(0).await.header.unwrap().revision;
-    let compaction = pb::CompactionRequest { revision, physical: true };
-    let compacted: Result<pb::CompactionResponse, _> =
-        cluster.try_call(0, "/etcdserverpb.KV/Compact", &compaction).await;
-    assert!(compacted.unwrap_err().contains("do not restart"));
 }
 
 #[tokio::test]

@@ -1,14 +1,16 @@
 //! The checksum file: a journal with one frame per commit (`docs/internals/data-directory.md#checksums`).
 //!
 //! A frame is written before its commit, so the file matches the database after the process is killed. Unless the
-//! database is large, it is not synced: after a power loss it may be stale, and is then rebuilt. No failure here stops a
-//! commit.
+//! database is large or damaged, only some frames are synced, so after a power loss the file may be stale. Each commit's
+//! label names the last synced frame, and the checksums up to there stay valid, because a revision never changes. A
+//! commit of etcd or of a tool has no label, so nothing is kept after one. No failure here stops a commit.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bolt::internal::Label;
 use bolt::{Announcement, Db, UsedPages};
-use world::{DynDisk, OpenMode};
+use world::{DiskFile, DynDisk, OpenMode};
 
 use super::Checksums;
 use super::frame::{Frame, Frames, HEADER_1, Reader};
@@ -19,6 +21,8 @@ use super::table::{Entry, Position, Table};
 const SLACK_BYTES: u64 = 1 << 20;
 /// After a failed write, this many commits pass before the next attempt.
 const RETRY_COMMITS: u32 = 600;
+/// A power loss costs the checksums of fewer than this many commits. Each commit has two syncs of its own.
+const COMMITS_PER_SYNC: u32 = 32;
 
 /// The checksums of one commit.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +65,11 @@ pub(crate) struct Journal {
     is_retired: bool,
     commits_until_retry: u32,
     next: Frame,
+    /// The last synced frame, and the number of frames after it.
+    synced: Label,
+    unsynced_frames: u32,
+    /// The checksums that a stale file still proves. Some of their revisions may have been compacted since.
+    pub proven: Table,
     /// The file had a frame after that of the database's commit.
     pub was_ahead: bool,
     /// The last failure that nobody has taken yet.
@@ -102,13 +111,17 @@ impl Journal {
             is_retired: false,
             commits_until_retry: 0,
             next: Frame::default(),
+            synced: Label::default(),
+            unsynced_frames: 0,
+            proven: Table::default(),
             was_ahead: false,
             failure: None,
         }
     }
 
-    /// Reads the checksums of the commit `base`, and continues the file after it. Version 2 also has its pages.
-    pub fn load(&mut self, base: &bolt::ReadTx, is_read_only: bool) -> Result<(Sums, Option<UsedPages>), Unusable> {
+    /// Reads the checksums of the last commit, and changes nothing. Version 2 also has its pages.
+    pub fn load(&mut self, db: &Db, is_read_only: bool) -> Result<(Sums, Option<UsedPages>), Unusable> {
+        let base = &db.begin_read();
         let unusable = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Unusable::Missing,
             _ => Unusable::Invalid,
@@ -119,12 +132,18 @@ impl Journal {
         let mut reader = Reader::new(&*file, file_len).map_err(unusable)?;
         let (mut added, mut deleted, mut used) = (Vec::new(), Vec::new(), UsedPages::none(base));
         let (fingerprint, mut last, mut next) = (base.fingerprint(), None, reader.next().map_err(unusable)?);
+        let label = db.label().ok();
+        let mut proven_entries = 0;
         while let Some((frame, end)) = next {
+            let is_labeled = Some(end.label()) == label;
             next = reader.next().map_err(unusable)?;
             // The last frame may announce a commit that did not complete.
-            self.was_ahead = next.is_none() && frame.fingerprint != fingerprint;
+            self.was_ahead = next.is_none() && frame.fingerprint != fingerprint && !is_labeled;
             if !self.was_ahead {
                 added.extend(frame.added().map(|(entry, _)| entry));
+                if is_labeled {
+                    proven_entries = added.len();
+                }
                 deleted.extend(frame.deleted());
                 frame.change_pages(&mut used);
                 if self.rewritten.bytes == 0 && frame.fingerprint != 0 {
@@ -136,18 +155,18 @@ impl Journal {
                 last = Some((frame, end));
             }
         }
-        let (last, end) = last.filter(|(frame, _)| frame.fingerprint == fingerprint).ok_or(Unusable::Stale)?;
-        if !is_read_only {
-            // The next commit may have the same fingerprint as one that did not complete. A killed process may have
-            // cut off that frame without a sync.
-            if end.len < file_len {
-                file.set_len(end.len).map_err(unusable)?;
-            }
-            file.sync_data().map_err(unusable)?;
-        }
+        let Some((last, end)) = last.filter(|(frame, _)| frame.fingerprint == fingerprint) else {
+            self.proven = Table::default().changed(&added[..proven_entries], &[]);
+            return Err(Unusable::Stale);
+        };
         deleted.sort_unstable();
         let has_outlines = reader.has_outlines;
-        self.open = (!is_read_only).then_some(Frames { file, end, has_outlines });
+        self.open = (!is_read_only).then_some(Frames {
+            file,
+            end,
+            has_outlines,
+            replaces_scan: has_outlines,
+        });
         let sums = Sums {
             table: Table::default().changed(&added, &deleted),
             small: last.small,
@@ -155,6 +174,54 @@ impl Journal {
         };
         self.prepare(&sums, [], &[]);
         Ok((sums, has_outlines.then_some(used)))
+    }
+
+    /// Continues the loaded file after the last commit. It must precede the next commit, which may have the same
+    /// fingerprint as one that did not complete.
+    pub fn resume(&mut self) {
+        let Some(open) = &self.open else { return };
+        let cut_off = || {
+            if open.end.len < open.file.len()? {
+                open.file.set_len(open.end.len)?;
+            }
+            Ok(())
+        };
+        // The sync is needed in any case: a killed process may have cut off that frame without one.
+        let resumed = cut_off().and_then(|()| self.sync());
+        self.note(resumed);
+        self.remove_if_closed();
+    }
+
+    /// For a file that may end with the frame of a commit that did not complete.
+    fn remove_if_closed(&mut self) {
+        if self.open.is_none() {
+            let removed = remove(&self.disk, &self.options.path);
+            self.note(removed);
+        }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        if let Some(open) = &self.open {
+            open.file.sync_data()?;
+            (self.synced, self.unsynced_frames) = (open.end.label(), 0);
+        }
+        Ok(())
+    }
+
+    /// Makes the checksums of all commits so far survive a power loss.
+    pub fn make_durable(&mut self) {
+        let synced = self.sync();
+        self.note(synced);
+    }
+
+    /// Continues with a rewritten file, which is synced.
+    fn switch_to(&mut self, frames: Frames) {
+        (self.synced, self.unsynced_frames) = (frames.end.label(), 0);
+        self.open = Some(frames);
+    }
+
+    pub fn open_for_reading(&self) -> io::Result<Box<dyn DiskFile>> {
+        self.disk.open(&self.options.path, OpenMode::Read)
     }
 
     /// Passes all entries of `table` with their outlines to `visit`, in order, until that returns false.
@@ -198,30 +265,33 @@ impl Journal {
         (self.rewrite, self.is_retired) = (None, true);
     }
 
-    pub(super) fn begin_rewrite(&self, db: &Db, has_outlines: bool) -> Rewrite {
-        Rewrite::new(&self.disk, &self.options.path, has_outlines, db.size() >= self.options.sync_from)
+    pub(super) fn begin_rewrite(&self, replaces_scan: bool) -> Rewrite {
+        Rewrite::new(&self.disk, &self.options.path, replaces_scan)
     }
 
     /// Replaces a file that could not be used.
     pub(super) fn rebuild(&mut self, rewrite: Rewrite, sums: &Sums, db: &Db) {
-        // The marker comes first, and the removal syncs its name too.
         let marked = if sums.table.len() == 0 {
             Ok(())
         } else {
             let marker = unverified_marker(&self.options.path);
-            self.disk.open(&marker, OpenMode::CreateIfMissing(0o600)).map(drop)
+            self.disk
+                .open(&marker, OpenMode::CreateIfMissing(0o600))
+                .and_then(|_| self.disk.sync_name(&marker))
         };
-        match marked.and_then(|()| remove(&self.disk, &self.options.path)) {
+        // The old file stays until the new one is complete, because a crash must not lose the checksums that it proves.
+        match marked {
             Ok(()) => self.replace(rewrite, sums, db),
             failed => self.note(failed),
         }
+        self.remove_if_closed();
     }
 
     /// `rewrite` has all entries of `sums`, which are those of the last commit.
     pub(super) fn replace(&mut self, mut rewrite: Rewrite, sums: &Sums, db: &Db) {
         self.prepare(sums, [], &[]);
         let replaced = rewrite.end_with(&last_commit(sums, db)).and_then(|bytes| {
-            self.open = Some(rewrite.install(&self.options.path)?);
+            self.switch_to(rewrite.install(&self.options.path)?);
             self.rewritten = Size {
                 bytes,
                 entries: sums.table.len(),
@@ -247,17 +317,18 @@ impl Journal {
     }
 
     /// Writes the next frame. Unless another is prepared, the one after it changes only pages, as in a defragmentation.
-    pub fn announce(&mut self, commit: Announcement) {
+    /// Returns the label for the commit.
+    pub fn announce(&mut self, commit: Announcement, is_suspect: bool) -> Label {
         let mut frame = std::mem::take(&mut self.next);
         (self.next.consistent_index, self.next.small) = (frame.consistent_index, frame.small);
         frame.fingerprint = commit.fingerprint;
         frame.set_pages(commit.allocated, commit.freed);
-        let Some(open) = &mut self.open else { return };
-        let is_synced = commit.size >= self.options.sync_from;
-        let appended = open
-            .append(&frame)
-            .and_then(|()| if is_synced { open.file.sync_data() } else { Ok(()) });
+        let Some(open) = &mut self.open else { return self.synced };
+        self.unsynced_frames += 1;
+        let is_synced = is_suspect || commit.size >= self.options.sync_from || self.unsynced_frames >= COMMITS_PER_SYNC;
+        let appended = open.append(&frame).and_then(|()| if is_synced { self.sync() } else { Ok(()) });
         self.note(appended);
+        self.synced
     }
 
     /// Call it after each commit. Rewrites a file that has grown too long, or whose last write failed.
@@ -270,10 +341,12 @@ impl Journal {
         let is_due = self.open.as_ref().map_or(self.commits_until_retry == 0, is_long);
         if is_due && self.rewrite.is_none() && !self.is_retired {
             match self.open.as_ref().filter(|open| open.has_outlines) {
-                Some(open) => self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(db, true), open, sums, db)),
+                Some(open) => {
+                    self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(open.replaces_scan), open, sums, db))
+                }
                 // Only the file had the outlines. The checksums alone are much smaller, and come from memory.
                 None => {
-                    let mut rewrite = self.begin_rewrite(db, false);
+                    let mut rewrite = self.begin_rewrite(false);
                     sums.table.entries().for_each(|entry| rewrite.add(entry, |_| {}));
                     self.replace(rewrite, sums, db);
                 }
@@ -290,7 +363,8 @@ impl Journal {
         match rewrite.step(open, &self.options.path) {
             Ok(None) => {}
             Ok(Some(Rewritten { frames, size })) => {
-                (self.open, self.rewritten, self.rewrite) = (Some(frames), size, None)
+                self.switch_to(frames);
+                (self.rewritten, self.rewrite) = (size, None);
             }
             Err(error) => self.note(Err(error)),
         }

@@ -3,6 +3,7 @@
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 
+use bolt::internal::Label;
 use bytes::Buf;
 use prost::Message;
 use world::DiskFile;
@@ -13,6 +14,8 @@ use super::table::{Entry, Position};
 const HEADER: &[u8] = b"quorate-checksums 2\n";
 /// Version 1 promises no outlines and no pages.
 pub(super) const HEADER_1: &[u8] = b"quorate-checksums 1\n";
+/// The format of a label, and its version.
+const LABEL_PREFIX: &[u8] = b"qcs1";
 /// A frame begins with its length and its CRC.
 const FRAME_HEAD_BYTES: usize = 12;
 const ENTRY_BYTES: usize = 20;
@@ -126,14 +129,24 @@ impl End {
         len: HEADER.len() as u64,
         crc: 0,
     };
+
+    /// Identifies the file's whole content up to this place, for the meta page of a commit.
+    pub fn label(self) -> Label {
+        let mut label = Label::default();
+        label[..4].copy_from_slice(LABEL_PREFIX);
+        label[4..12].copy_from_slice(&self.len.to_le_bytes());
+        label[12..].copy_from_slice(&self.crc.to_le_bytes());
+        label
+    }
 }
 
 /// An open checksum file.
 pub(super) struct Frames {
     pub file: Box<dyn DiskFile>,
     pub end: End,
-    /// It is of version 2.
     pub has_outlines: bool,
+    /// It is of version 2.
+    pub replaces_scan: bool,
 }
 
 impl Frames {
@@ -144,12 +157,13 @@ impl Frames {
             file,
             end: End::START,
             has_outlines,
+            replaces_scan: has_outlines,
         })
     }
 
-    /// Turns the file into one of version 1.
+    /// Turns the file into one of version 1. Its outlines stay, because a scan needs those of corrupt records.
     pub fn disown_outlines(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.has_outlines) {
+        if std::mem::take(&mut self.replaces_scan) {
             self.file.write_at(HEADER_1, 0)
         } else {
             Ok(())

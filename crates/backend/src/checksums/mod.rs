@@ -3,23 +3,29 @@
 //! A commit computes them from the values in memory. Views compare what they read from the file with them. The first
 //! difference is kept for [`crate::Backend::damage`].
 
+mod disk_check;
 mod file;
+mod findings;
 mod frame;
 pub(crate) mod last_index;
 mod rewrite;
+mod scan;
 mod startup;
 mod table;
 
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::{BackendError, Bucket, ReadView, RevisionKey, open};
 
+pub use disk_check::DiskCheck;
 pub(crate) use file::{Journal, Sums};
 pub use file::{Unusable, remove as remove_checksums, unverified_marker};
+pub(crate) use findings::Findings;
+pub use scan::Record;
 pub(crate) use startup::{Started, Startup};
 pub(crate) use table::{Entries, Entry, Position};
 
@@ -60,7 +66,7 @@ pub(crate) struct Checks {
     pub sums: Sums,
     pub header: fn(&[u8]) -> u32,
     pub name: fn(&[u8]) -> String,
-    pub damage: Arc<OnceLock<String>>,
+    pub damage: Arc<Findings>,
     /// `None` during the scan at startup.
     pub journal: Option<Arc<Mutex<Journal>>>,
 }
@@ -95,6 +101,12 @@ fn describe(position: Position, problem: &str) -> String {
     format!("revision {}_{} {problem}", revision.main, revision.sub)
 }
 
+/// The error for the revision with this key.
+pub(crate) fn mismatch(key: &[u8]) -> BackendError {
+    let position = Position::of(RevisionKey::parse(key).unwrap_or_default());
+    BackendError::Damaged(describe(position, "does not match its checksum"))
+}
+
 impl Entry {
     pub(crate) fn of(at: RevisionKey, value: &[u8], header: fn(&[u8]) -> u32) -> Entry {
         Entry {
@@ -115,10 +127,17 @@ impl Checks {
 
     /// Whoever has found the damage may exit before the quarantine is recorded, so the next startup must find it too.
     fn record(&self, problem: impl FnOnce() -> String) {
-        self.damage.get_or_init(|| {
+        if self.damage.first().is_none() {
             self.journal.iter().for_each(|journal| journal.lock().require_scan());
-            problem()
-        });
+            self.suspect();
+        }
+        self.damage.add(problem);
+    }
+
+    /// Without all of its checksums, a damaged database can verify no read. So from now on they survive a power loss.
+    pub fn suspect(&self) {
+        self.damage.suspect();
+        self.journal.iter().for_each(|journal| journal.lock().make_durable());
     }
 
     /// As [`Checks::compare`] for a revision that must exist, but reads only its header.

@@ -21,7 +21,6 @@ pub(super) struct Rewrite {
     disk: DynDisk,
     temporary: PathBuf,
     has_outlines: bool,
-    is_synced: bool,
     /// Opened for the first frame.
     frames: Option<Frames>,
     is_created: bool,
@@ -30,12 +29,11 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
-    pub fn new(disk: &DynDisk, path: &Path, has_outlines: bool, is_synced: bool) -> Rewrite {
+    pub fn new(disk: &DynDisk, path: &Path, has_outlines: bool) -> Rewrite {
         Rewrite {
             disk: disk.clone(),
             temporary: path.with_extension("tmp"),
             has_outlines,
-            is_synced,
             frames: None,
             is_created: false,
             frame: Frame::default(),
@@ -78,8 +76,8 @@ impl Rewrite {
 
     fn sync(&self) -> io::Result<()> {
         match &self.frames {
-            Some(frames) if self.is_synced => frames.file.sync_data(),
-            _ => Ok(()),
+            Some(frames) => frames.file.sync_data(),
+            None => Ok(()),
         }
     }
 
@@ -98,9 +96,7 @@ impl Rewrite {
         self.sync()?;
         self.disk.rename(&self.temporary, path)?;
         self.is_created = false;
-        if self.is_synced {
-            self.disk.sync_name(path)?;
-        }
+        self.disk.sync_name(path)?;
         Ok(self.frames.take().expect("the file ends with a commit"))
     }
 }
@@ -197,7 +193,9 @@ impl GradualRewrite {
             bytes: self.new_base_end,
             entries: self.table.len(),
         };
-        self.new.install(path).map(|frames| Some(Rewritten { frames, size }))
+        let mut frames = self.new.install(path)?;
+        frames.has_outlines = true;
+        Ok(Some(Rewritten { frames, size }))
     }
 
     fn copy_base_entries(&mut self, frame: &Frame) {
@@ -220,10 +218,10 @@ mod tests {
 
     /// Later commits append only to the new file, so the old one would be stale if it returned.
     #[test]
-    fn the_new_file_of_a_large_database_is_durable_once_installed() {
+    fn the_new_file_is_durable_once_installed() {
         let (disk, path) = (SimDisk::new(), Path::new("/checksums"));
         disk.install_file(path, b"old").unwrap();
-        let mut rewrite = Rewrite::new(&disk.dyn_disk(), path, true, true);
+        let mut rewrite = Rewrite::new(&disk.dyn_disk(), path, true);
         let len = rewrite.end_with(&Frame::default()).unwrap();
         rewrite.install(path).unwrap();
         assert_eq!(disk.crash_losing_all().read_file(path).unwrap().len() as u64, len);

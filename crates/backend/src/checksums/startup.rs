@@ -1,4 +1,6 @@
 //! Uses the checksum file at startup: instead of a scan, to verify a scan, or not at all, and then rebuilds it.
+//!
+//! The file changes only after the keys have been read without an error.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,11 +10,11 @@ use parking_lot::Mutex;
 use world::DynDisk;
 use world::recovery::{RecoveryPath, mark};
 
-use super::table::Table;
+use super::scan::{Record, Scan};
 use super::{
-    Checks, Checksums, Entry, Journal, Position, SMALL_BUCKETS_DIFFER, Sums, Unusable, VisitOutlines, sum_small_buckets,
+    Checks, Checksums, Journal, Position, SMALL_BUCKETS_DIFFER, Sums, Unusable, VisitOutlines, sum_small_buckets,
 };
-use crate::{BackendError, RevisionKey, open, schema};
+use crate::{BackendError, open, schema};
 
 /// The state between opening the database and reading its keys.
 pub(crate) struct Startup {
@@ -40,14 +42,14 @@ impl Startup {
         disk: &DynDisk,
         options: &Checksums,
         database: &Path,
-        base: &bolt::ReadTx,
+        db: &Db,
         is_read_only: bool,
     ) -> Result<Startup, BackendError> {
-        // Before the load, which may shorten the file.
+        let base = &db.begin_read();
         let is_replaced = disk.is_created_after(database, &options.path);
         let mut journal = Journal::new(disk, options);
         let mut used = None;
-        let mut stored = journal.load(base, is_read_only).map(|(sums, pages)| {
+        let mut stored = journal.load(db, is_read_only).map(|(sums, pages)| {
             used = pages;
             sums
         });
@@ -71,6 +73,11 @@ impl Startup {
             used,
             is_read_only,
         })
+    }
+
+    /// For a caller that commits without having read the keys.
+    pub fn before_commit(&mut self) {
+        self.journal.resume();
     }
 
     pub fn must_rebuild(&self) -> bool {
@@ -97,6 +104,7 @@ impl Startup {
     /// Follows a successful [`Startup::skip_scan`].
     pub fn finish_without_scan(mut self) -> Started {
         mark(RecoveryPath::ScanSkipped);
+        self.journal.resume();
         Started {
             checks: self.take_checks(),
             journal: Arc::new(Mutex::new(self.journal)),
@@ -115,48 +123,43 @@ impl Startup {
         }
     }
 
-    /// `walk` passes every record of the `key` bucket to its argument, in order.
+    /// `walk` passes every record of the `key` bucket to its argument, in order. `visit` receives them once checked.
     ///
     /// # Errors
-    /// A record is missing, or its header is damaged.
-    pub fn finish(
+    /// From `walk`, from [`Scan::check`], or from `visit`, in this order of preference.
+    pub fn finish<'v, E: From<BackendError>>(
         mut self,
         db: &Db,
-        walk: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> Result<(), BackendError>,
-    ) -> Result<Started, BackendError> {
+        walk: impl FnOnce(&mut dyn FnMut(&'v [u8], &'v [u8])) -> Result<(), BackendError>,
+        mut visit: impl FnMut(&'v [u8], Record<'v>) -> Result<(), E>,
+    ) -> Result<Started, E> {
         let (mut checks, rebuilt) = (self.take_checks(), self.stored.as_ref().err().copied());
-        let (base, outline) = (db.begin_read(), self.journal.options.outline);
-        let mut rewrite = (self.used.is_none() && !self.is_read_only).then(|| self.journal.begin_rewrite(db, true));
-        let mut keep =
-            |entry: &Entry, value: &[u8]| rewrite.iter_mut().for_each(|it| it.add(entry, |out| outline(value, out)));
         if rebuilt.is_some() {
-            let mut entries = Vec::new();
-            walk(&mut |key, value| {
-                // The caller reports a key that is not a revision.
-                let entry = RevisionKey::parse(key).map(|at| Entry::of(at, value, checks.header));
-                entries.extend(entry.inspect(|entry| keep(entry, value)));
-            })?;
-            checks.sums = Sums {
-                table: Table::default().changed(&entries, &[]),
-                small: sum_small_buckets(&base)?,
-                consistent_index: schema::read_applied(&base)?.map_or(0, |(index, _)| index.0),
-            };
-        } else {
-            let mut table = std::mem::take(&mut checks.sums.table);
-            let (mut expected, mut result) = (table.entries_mut(), Ok(()));
-            walk(&mut |key, value| {
-                if result.is_ok() {
-                    let mut entry = expected.next();
-                    if let Some(entry) = &mut entry {
-                        entry.len = (key.len() + value.len()) as u32;
-                        keep(entry, value);
-                    }
-                    result = checks.compare(entry.as_deref(), Some((key, value)), true);
+            checks.sums.table = std::mem::take(&mut self.journal.proven);
+        }
+        let is_rewritten = (rebuilt.is_some() || self.used.is_none()) && !self.is_read_only;
+        let rewrite = is_rewritten.then(|| self.journal.begin_rewrite(true));
+        let file = self.journal.open_for_reading().ok();
+        let mut scan = Scan::new(&checks, &self.journal.options, rebuilt.is_some(), file.as_deref(), rewrite);
+        let (mut checked, mut visited) = (Ok(()), Ok(()));
+        walk(&mut |key, value| {
+            if checked.is_ok() {
+                match scan.check(key, value) {
+                    Ok(record) if visited.is_ok() => visited = visit(key, record),
+                    other => checked = other.map(drop),
                 }
-            })?;
-            result.and_then(|()| checks.compare(expected.next().as_deref(), None, true))?;
-            drop(expected);
-            checks.sums.table = table;
+            }
+        })?;
+        checked?;
+        let (table, rewrite) = scan.finish()?;
+        visited?;
+        checks.sums.table = table;
+        if rebuilt.is_some() {
+            let base = db.begin_read();
+            checks.sums.small = sum_small_buckets(&base)?;
+            checks.sums.consistent_index = schema::read_applied(&base)?.map_or(0, |(index, _)| index.0);
+        } else {
+            self.journal.resume();
         }
         match rewrite {
             Some(rewrite) if rebuilt.is_some() => self.journal.rebuild(rewrite, &checks.sums, db),
@@ -164,7 +167,7 @@ impl Startup {
             None if self.used != Some(db.used_pages()) => self.journal.require_scan(),
             None => {}
         }
-        if checks.damage.get().is_some() {
+        if checks.damage.first().is_some() {
             self.journal.require_scan();
         }
         let journal = Arc::new(Mutex::new(self.journal));

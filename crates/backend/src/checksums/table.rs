@@ -94,10 +94,6 @@ impl Table {
         }
     }
 
-    pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
-        self.segments.iter_mut().flat_map(Arc::make_mut)
-    }
-
     pub fn entries(&self) -> Entries<'_> {
         self.from(Position([0; 3]))
     }

@@ -338,6 +338,8 @@ fn open_database(
     notes: &mut Vec<Note>,
 ) -> Result<(Database, Option<WalScan>), OpenError> {
     let quarantine = damage::check_wal_is_trusted(disk, config)?;
+    // Only a scan of the disk itself can end a quarantine, so a quarantined member drops the page cache.
+    let is_settled = is_settled && quarantine.is_none();
     let mut file = database::file(disk, config);
     file.options.settled = is_settled;
     file.options.reads_keys = true;

@@ -11,7 +11,7 @@ use wal::{ReceivedDatabase, WalBatch, snap, v2store};
 use world::DynDisk;
 
 use super::wal_scan::WalScan;
-use super::{Config, OpenError, Opened, database, refuse};
+use super::{Config, Note, OpenError, Opened, database, refuse};
 use crate::cluster::MemberChange;
 use crate::repair::{Evidence, Files, Quarantine};
 use crate::snapshot::Incoming;
@@ -25,8 +25,8 @@ pub struct Identity {
     pub peer_urls: Vec<String>,
 }
 
-/// The quarantine in which a member starts. That of a member without peers ends once its database passes all checks, and
-/// any member's request for its own replacement lapses.
+/// The quarantine in which a member starts. A refutable one ends if startup has verified the whole database on the disk
+/// itself. Any member's request for its own replacement lapses.
 ///
 /// # Errors
 /// From the disk.
@@ -34,10 +34,14 @@ pub fn quarantine_of(member: &Opened, files: &Files) -> std::io::Result<Option<Q
     files.unmark_replacing()?;
     let found = member.backend.damage().map(|detail| Quarantine::new(Evidence::Database, detail));
     let Some(recorded) = files.quarantine()? else { return Ok(found) };
+    let has_read_disk = !member.backend.is_unscanned() && !member.notes.contains(&Note::CleanStop);
     match found {
         Some(found) => Ok(Some(found.with(recorded))),
-        None if member.members_at_commit == 1 && !recorded.is_distrusted => files.release().map(|()| None),
-        None => Ok(Some(recorded)),
+        None if has_read_disk && recorded.is_refutable() => files.release().map(|()| None),
+        None => {
+            member.backend.suspect_damage();
+            Ok(Some(recorded))
+        }
     }
 }
 

@@ -53,6 +53,8 @@ pub enum Action {
     Fetch(Part),
     /// Start a WAL segment, and take a disk snapshot in it: `Done`.
     Checkpoint,
+    /// End the quarantine, unless the member has found more since [`Local::is_disproved`]: `Done`.
+    EndQuarantine,
     /// Run [`super::Storage::run`], which returns the event.
     Store(Task),
 }
@@ -109,6 +111,8 @@ pub struct Part {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Task {
     Record(Quarantine),
+    /// Delete the record of the quarantine.
+    Release,
     /// Delete the files of an earlier repair, and create one for this copy: `Room`.
     BeginCopy {
         offer: Box<Offer>,
@@ -201,6 +205,8 @@ pub struct Local {
     pub has_wal: bool,
     /// The WAL's disk has room for another segment.
     pub has_wal_room: bool,
+    /// The database of a running member has passed a recheck. The driver sets it.
+    pub is_disproved: bool,
     pub since_last_repair: Option<Duration>,
     /// See [`Task::MarkReplacing`].
     pub is_replacing: bool,

@@ -42,6 +42,8 @@ pub(super) enum Pending {
     },
     Promotion,
     Checkpoint,
+    Release,
+    EndQuarantine,
     Repair(Box<Repair>),
     Salvage(Obstacle),
     Join(Box<Join>),
@@ -74,6 +76,8 @@ pub struct Lifecycle {
     has_reread: bool,
     has_tried_repair: bool,
     has_joined: bool,
+    /// As last observed.
+    quarantine: Option<Quarantine>,
     /// The quarantine that is on the disk, and the last failure to put it there.
     recorded: Option<Quarantine>,
     record_failure: Option<String>,
@@ -102,6 +106,7 @@ impl Lifecycle {
             has_reread: false,
             has_tried_repair: false,
             has_joined: false,
+            quarantine: None,
             recorded: None,
             record_failure: None,
             failures: 0,
@@ -172,6 +177,8 @@ impl Lifecycle {
                 self.observe(2 * POLL_INTERVAL)
             }
             (Pending::Checkpoint, Event::Done(result)) => self.checkpointed(result),
+            (Pending::Release, Event::Done(Ok(()))) => self.ask(Pending::EndQuarantine, Action::EndQuarantine),
+            (Pending::Release | Pending::EndQuarantine, Event::Done(result)) => self.released(result),
             (Pending::Repair(repair), event) => self.continue_repair(repair, event),
             (Pending::Salvage(obstacle), Event::Salvaged(result)) => self.salvaged(obstacle, result),
             (Pending::Join(join), event) => self.continue_join(join, event),
@@ -214,7 +221,7 @@ impl Lifecycle {
     fn check(&self, action: &Action) {
         let needs_member = match action {
             Action::Observe(_) | Action::Stop(_) | Action::AskForPromotion(_) | Action::Checkpoint => true,
-            Action::Contact(_) | Action::Confirm => true,
+            Action::Contact(_) | Action::Confirm | Action::EndQuarantine => true,
             Action::Start(_)
             | Action::Ask { .. }
             | Action::Store(Task::InstallCopy { .. } | Task::SetAside(_) | Task::Salvage) => false,
@@ -256,7 +263,9 @@ impl Lifecycle {
         self.waiting = waiting;
         let advice = if self.sees_quorum { None } else { self.advice.clone() };
         if level == Level::Error {
-            let advice = advice.unwrap_or_else(|| "see the runbook EtcdMemberQuarantined".to_owned());
+            let running_in = self.quarantine.as_ref().filter(|_| self.phase.has_member());
+            let advice =
+                advice.unwrap_or_else(|| crate::bootstrap::assessment::quarantine_advice(&self.config, running_in));
             let backup = self.settings.backup.clone().unwrap_or_else(|| "none is configured".to_owned());
             self.note(level, activity, [("reason", reason), ("advice", advice), ("backup", backup)]);
         } else if let Some(advice) = advice {
@@ -371,10 +380,16 @@ impl Lifecycle {
     }
 
     fn observed(&mut self, seen: Observation) -> Action {
-        let Some((found, _)) = &seen.quarantine else {
+        self.quarantine = seen.quarantine.as_ref().map(|(found, _)| found.clone());
+        let Some((found, local)) = &seen.quarantine else {
             return self.seek_promotion(&seen);
         };
         self.unstable_at = self.now;
+        if local.is_disproved && found.is_refutable() {
+            // The record goes first. If it outlived the quarantine, a power loss would make this member distrusted.
+            self.recorded = None;
+            return self.ask(Pending::Release, Action::Store(Task::Release));
+        }
         match found.lasting() {
             Some(found) if self.recorded.as_ref() != Some(&found) => {
                 let action = Action::Store(Task::Record(found.clone()));
@@ -383,6 +398,18 @@ impl Lifecycle {
             }
             _ => self.heal(seen),
         }
+    }
+
+    fn released(&mut self, result: Result<(), String>) -> Action {
+        match result {
+            Ok(()) => {
+                self.stop_waiting();
+                let cause = "the whole database on the disk matches its checksums".to_owned();
+                self.note(Level::Warning, "ended this member's quarantine", [("cause", cause)]);
+            }
+            Err(error) => self.wait(Level::Warning, "waiting to end this member's quarantine", error),
+        }
+        self.observe(POLL_INTERVAL)
     }
 
     fn note_record(&mut self, found: Quarantine, result: Result<(), String>) {

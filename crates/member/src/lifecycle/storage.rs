@@ -97,6 +97,7 @@ impl Storage {
             database_bytes: self.files.file_bytes(&self.config.db_path()),
             has_wal: bootstrap::has_log(&self.disk, &self.config).unwrap_or(false),
             has_wal_room: self.free_bytes_at(&self.config.wal_dir()).is_ok_and(has_segment_room),
+            is_disproved: false,
             since_last_repair: self.files.since_last_repair(unix_time),
             is_replacing: self.files.is_replacing(),
         }
@@ -155,6 +156,7 @@ impl Storage {
                     self.files.quarantine_path().display()
                 )
             })),
+            Task::Release => Event::Done(self.files.release().map_err(text)),
             Task::BeginCopy { offer, is_running } => {
                 let begun = self.begin_copy(Incoming::of(&offer.message), offer.token, is_running);
                 Event::Room(begun.and_then(|()| self.free_bytes().map_err(text)))

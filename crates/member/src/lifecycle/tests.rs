@@ -95,6 +95,7 @@ fn empty(config: &Config) -> Status {
 }
 
 const ROOMY: Local = Local {
+    is_disproved: false,
     free_bytes: 1250,
     database_bytes: 0,
     has_wal: true,

@@ -2,7 +2,7 @@
 //!
 //! A commit costs two syncs and rewrites the path to the root, however little it holds. The WAL makes writes durable, so
 //! a later commit only means more to replay after a crash. But operators also restore a copy of the database file alone,
-//! so a pause in the writes commits them as soon as etcd would have.
+//! so light writes are committed every batch interval, as in etcd.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ pub const MAX_COMMIT_DELAY: Duration = Duration::from_secs(1);
 /// A commit is due at this much pending work. Much larger commits would delay the WAL's syncs on the same disk.
 const WORTHWHILE_BYTES: usize = 1 << 20;
 const WORTHWHILE_OPERATIONS: usize = 1_000;
+/// Writes are light while one batch interval brings at most this many operations.
+const LIGHT_OPERATIONS: usize = 50;
 
 #[derive(Debug, Default)]
 pub struct CommitPacer {
@@ -32,7 +34,7 @@ impl CommitPacer {
         let is_due = bytes >= WORTHWHILE_BYTES
             || operations >= WORTHWHILE_OPERATIONS
             || is_near_quota
-            || operations > 0 && operations == self.operations
+            || operations > 0 && operations <= self.operations + LIGHT_OPERATIONS
             || now >= self.current_at + MAX_COMMIT_DELAY;
         self.operations = if is_due { 0 } else { operations };
         if is_due {

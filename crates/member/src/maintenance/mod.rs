@@ -4,4 +4,5 @@ pub mod commits;
 pub mod compaction;
 pub mod corruption;
 pub mod defrag;
+pub(crate) mod recheck;
 pub mod scrub;

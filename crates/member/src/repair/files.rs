@@ -28,9 +28,9 @@ struct Record {
 /// The files of one member that concern its repair.
 #[derive(Clone)]
 pub struct Files {
-    disk: DynDisk,
+    pub(crate) disk: DynDisk,
     member_dir: PathBuf,
-    wal_dir: PathBuf,
+    pub(crate) wal_dir: PathBuf,
 }
 
 impl Files {
@@ -132,7 +132,10 @@ impl Files {
 
     /// Ends the quarantine without a repair.
     pub fn release(&self) -> io::Result<()> {
-        self.disk.remove_file(&self.quarantine_path())?;
+        // A full disk may have kept the quarantine from being recorded.
+        if self.disk.exists(&self.quarantine_path())? {
+            self.disk.remove_file(&self.quarantine_path())?;
+        }
         self.disk.sync_dir(&self.member_dir)
     }
 
@@ -187,7 +190,7 @@ impl Files {
         self.remove_if_exists(&self.unverified_path())
     }
 
-    fn snap_dir(&self) -> PathBuf {
+    pub(crate) fn snap_dir(&self) -> PathBuf {
         self.member_dir.join("snap")
     }
 

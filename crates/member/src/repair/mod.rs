@@ -65,6 +65,19 @@ impl Quarantine {
         Quarantine { is_distrusted, ..stronger }
     }
 
+    /// Whether it ends once the database matches its checksums. That refutes neither a hash, nor damage from which the
+    /// checksums were computed.
+    #[doc(hidden)]
+    pub fn is_refutable(&self) -> bool {
+        self.evidence == Evidence::Database && !self.is_distrusted
+    }
+
+    /// Whether the member cannot send a snapshot. A snapshot does not need the WAL.
+    #[doc(hidden)]
+    pub fn prevents_snapshots(&self) -> bool {
+        self.evidence == Evidence::Database || self.is_distrusted
+    }
+
     /// What must survive a restart. That checks the WAL itself, and a later snapshot may make its damage obsolete.
     pub fn lasting(&self) -> Option<Quarantine> {
         match self.evidence {

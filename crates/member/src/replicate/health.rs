@@ -214,6 +214,10 @@ impl Replicator {
         }
     }
 
+    pub(super) fn is_quarantined(&self) -> bool {
+        self.health.fitness.is_quarantined()
+    }
+
     pub(super) fn transfer_if_quarantined(&mut self, effects: &mut Effects) {
         if self.health.fitness.is_quarantined() {
             self.step_down(TransferCause::Damaged, effects);

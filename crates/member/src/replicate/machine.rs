@@ -9,6 +9,7 @@ use api::{MemberId, RaftIndex, Term};
 use raft::{RawNode, Role};
 use world::recovery::{RecoveryPath, mark};
 
+use super::backfill::Backfill;
 use super::backlog::Backlog;
 use super::departure::Departure;
 use super::early_commit::EarlyCommit;
@@ -79,6 +80,7 @@ pub struct Replicator {
     /// The election timer has been fast-forwarded, which happens once per process.
     has_fast_forwarded: bool,
     pub(super) retention: Retention,
+    pub(super) backfill: Option<Backfill>,
     pub(super) ticks: u64,
     pub(super) intervals: Intervals,
     pub(super) ids: Arc<RequestIds>,
@@ -144,6 +146,7 @@ impl Replicator {
             reported_problems: Vec::new(),
             has_fast_forwarded: false,
             retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
+            backfill: None,
             ticks: 0,
             intervals,
             ids: start.ids,
@@ -184,6 +187,7 @@ impl Replicator {
             Input::SnapshotTaken(bytes) => self.retention.allow(bytes),
             Input::SnapshotSent(member, received) => self.snapshot_sent(member, received, effects),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
+            Input::WalRead(read, entries) if self.is_backfill(read) => self.continue_backfill(&entries, effects),
             Input::WalRead(read, entries) => self.wal_read(read, entries),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
             Input::PinLeader(member) => self.announce(effects, |fitness| fitness.pin(member)),
@@ -251,6 +255,7 @@ impl Replicator {
         // Write a commit index that no batch has included. This needs no sync.
         effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.tick_retention(effects);
+        self.tick_backfill(effects);
     }
 
     /// Whether this member was removed or is shutting down, so that clients must use another one.

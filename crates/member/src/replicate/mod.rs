@@ -4,6 +4,7 @@
 //! I/O: each WAL write, message and apply is an [`Effect`], and its completion returns as an [`Input`].
 
 mod admit;
+mod backfill;
 mod backlog;
 mod departure;
 mod early_commit;

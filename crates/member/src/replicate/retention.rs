@@ -151,6 +151,11 @@ impl Replicator {
         }
     }
 
+    pub(super) fn keep_log_for(&mut self, member: MemberId) {
+        self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
+        self.retention.catching_up.insert(member.0, 0);
+    }
+
     fn keeps_log(&self) -> bool {
         !self.retention.snapshots_in_flight.is_empty() || self.ticks < self.retention.keep_until_tick
     }
@@ -166,15 +171,16 @@ impl Replicator {
             return;
         }
         if received {
-            self.retention.keep_until_tick = self.ticks + self.intervals.snapshot_grace;
-            self.retention.catching_up.insert(member.0, 0);
+            self.keep_log_for(member);
             let installed_by = 2 * self.ticks - self.retention.sending_since_tick;
             self.retention.installed_by_tick = self.retention.installed_by_tick.max(installed_by);
         } else if !self.keeps_log() {
             // The next attempt may begin before the next tick. It sends a newer snapshot, so it needs no older entry.
             self.make_up_skipped_purge(effects);
         }
-        self.node.report_snapshot(member.0, received);
+        // After a failure, Raft forgets where the follower's log ends. After a success, it probes for that again.
+        let probes_again = received || self.begin_backfill();
+        self.node.report_snapshot(member.0, probes_again);
     }
 
     /// Replay uses a snapshot record only if the WAL's hard state commits its index

@@ -23,6 +23,8 @@ pub(super) struct LogStorage {
     snapshot: (u64, u64),
     /// Consecutive entries from the WAL, by the peer that they were read for.
     pub loaded: BTreeMap<u64, Vec<Entry>>,
+    /// Raft begins no snapshot.
+    pub withholds_snapshot: bool,
 }
 
 fn weight(entry: &Entry) -> u64 {
@@ -43,11 +45,12 @@ impl LogStorage {
             terms: VecDeque::from([(0, 0)]),
             snapshot: (0, 0),
             loaded: BTreeMap::new(),
+            withholds_snapshot: false,
         }
     }
 
     /// The position before the first entry.
-    fn compacted(&self) -> u64 {
+    pub fn compacted(&self) -> u64 {
         self.terms[0].0
     }
 
@@ -116,6 +119,16 @@ impl LogStorage {
         self.terms.push_front((index, term));
     }
 
+    /// Reverses [`LogStorage::compact`]. `terms` has the first index of each term, from the new position before the Raft
+    /// log up to the current one. Returns false if they end in another term than the Raft log begins with.
+    pub fn extend_back(&mut self, terms: &[(u64, u64)]) -> bool {
+        let fits = terms.last().is_some_and(|(_, term)| *term == self.terms[0].1);
+        if fits {
+            self.terms = terms.iter().chain(self.terms.iter().skip(1)).copied().collect();
+        }
+        fits
+    }
+
     /// Notes a disk snapshot. Returns false if it is not the newest one.
     pub fn note_snapshot(&mut self, index: u64, term: u64) -> bool {
         let is_newest = index > self.snapshot.0;
@@ -165,6 +178,9 @@ impl Storage for LogStorage {
 
     /// A placeholder: the snapshot that is sent is taken from the database, which has applied at least this much.
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
+        if self.withholds_snapshot {
+            return Err(StorageError::SnapshotTemporarilyUnavailable);
+        }
         let (index, term) = self.snapshot.max(self.terms[0]);
         let metadata = SnapshotMetadata {
             conf_state: None,

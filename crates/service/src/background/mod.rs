@@ -7,6 +7,7 @@ pub mod corruption;
 pub(crate) mod files;
 mod memory;
 mod nospace;
+mod recheck;
 mod resources;
 mod shadow;
 mod stall;
@@ -36,6 +37,7 @@ pub fn start(node: &Arc<Node>, prepared: &Prepared, repair_files: &Files) {
     tokio::spawn(versions::monitor(node.clone()));
     tokio::spawn(versions::end_downgrades(node.clone(), config.downgrade_check_time.to_std()));
     tokio::spawn(compactor::run(node.clone(), prepared.retention));
+    tokio::spawn(recheck::run(node.clone(), repair_files.clone()));
     if config.shadow {
         // The other comparisons can make the voters scan their databases.
         tokio::spawn(shadow::monitor(node.clone()));

@@ -67,6 +67,9 @@ impl Node {
     /// A peer URL is in use, a quorum guard or the learner limit rejects the change, it is invalid, or it times out.
     pub async fn add_member(&self, member: Member) -> Result<Vec<Member>, Status> {
         self.check_peer_urls_unused(&member).await?;
+        self.check_can_send_snapshot().await.map_err(|status| {
+            self.log_rejection("rejecting member add request; cannot send a snapshot", &member, status)
+        })?;
         let checked = self.with_guards(|guards| guards.check_add(member.is_learner));
         checked.map_err(|rejection| self.reject("add", &member, rejection))?;
         if !member.is_learner {

@@ -1,5 +1,7 @@
 //! Whether this member is quarantined, and what that means for requests. `member::internal::lifecycle` acts on it.
 
+use std::time::{Duration, Instant};
+
 use api::pb::etcdserverpb::compare::CompareTarget;
 use api::pb::etcdserverpb::request_op::Request as Operation;
 use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
@@ -13,6 +15,10 @@ use tokio::sync::watch;
 
 use super::{Node, store_error};
 use crate::queues::RaftCommand;
+
+/// How long the only voter verifies its database before it adds a member. `etcdctl` waits 5 s for the response.
+const VERIFY_BEFORE_ADD: Duration = Duration::from_secs(1);
+const VERIFY_STEP_BYTES: usize = 1 << 20;
 
 impl Node {
     /// Quarantines this member, unless it already is for as strong a reason.
@@ -65,6 +71,59 @@ impl Node {
         self.refresh_health();
     }
 
+    /// See [`member::internal::lifecycle::Action::EndQuarantine`].
+    pub(crate) fn end_database_quarantine(&self) -> Result<(), String> {
+        let has_ended = self.quarantine.send_if_modified(|state| {
+            let has_ended = state
+                .take_if(|found| found.is_refutable() && self.backend().dismiss_damage())
+                .is_some();
+            if has_ended {
+                // Under the lock, so that neither overtakes a later finding.
+                self.raft.send(RaftCommand::EndQuarantine);
+                self.metrics.quarantined.with(&[Evidence::Database.name()]).set(0);
+            }
+            has_ended
+        });
+        self.refresh_health();
+        if has_ended {
+            Ok(())
+        } else {
+            Err("it has found more damage".to_owned())
+        }
+    }
+
+    /// A new member may need a snapshot, and a second voter stops all writes until it has one. No other member could
+    /// replace the only voter as the sender, so that one first looks for damage that no read has met yet.
+    pub(super) async fn check_can_send_snapshot(&self) -> Result<(), Status> {
+        if !self.has_other_voters() {
+            let (view, deadline) = (self.backend().view(), Instant::now() + VERIFY_BEFORE_ADD);
+            // The backend records the damage that this finds.
+            let verify = move || {
+                let mut next = view.verify_small_buckets().ok().map(|_| backend::RevisionKey::default());
+                while let Some(from) = next.filter(|_| Instant::now() < deadline) {
+                    next = view.scrub(from, VERIFY_STEP_BYTES).ok().flatten();
+                }
+            };
+            let _ = tokio::time::timeout(VERIFY_BEFORE_ADD, tokio::task::spawn_blocking(verify)).await;
+        }
+        self.notice_damage();
+        if !self.quarantine.borrow().as_ref().is_some_and(Quarantine::prevents_snapshots) {
+            return Ok(());
+        }
+        self.check_trusted()?;
+        let problem = "its database is damaged, so it cannot send a snapshot to a new member";
+        if self.has_other_voters() {
+            return Err(self.damage_error(problem));
+        }
+        let text = format!(
+            "etcdserver: this member is quarantined: {problem}. If all keys are readable, discard the history with \
+             `etcdctl compaction --physical {}`; otherwise overwrite or delete the corrupt keys, and compact after that. \
+             Add the member once the quarantine has ended",
+            self.store().revision()
+        );
+        Err(Status::new(Code::FailedPrecondition, text))
+    }
+
     pub(crate) fn watch_quarantine(&self) -> watch::Receiver<Option<Quarantine>> {
         self.quarantine.subscribe()
     }
@@ -108,6 +167,11 @@ impl Node {
     }
 
     pub(crate) fn distrust_error(&self) -> Status {
+        if !self.has_other_voters() {
+            let text = "etcdserver: this member is quarantined: its data cannot be verified; restore a backup, or accept \
+                        the data with the command in its log";
+            return Status::new(Code::DataLoss, text);
+        }
         self.damage_error("its data differs from that of the other members, or cannot be verified")
     }
 

@@ -12,6 +12,7 @@ use gateway::Peer;
 use http2::BoxFuture;
 use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
+use member::internal::lifecycle::Health;
 use member::internal::lifecycle::policy::{Recovery, Rules};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
@@ -160,9 +161,12 @@ impl Node {
         (times_out && self.now() >= stall.lasting_from).then_some(stall.cause)
     }
 
-    /// As [`Node::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd.
+    /// As [`Node::lasting_stall`], for health checks. If no member can have a quorum, they behave as in etcd. A member
+    /// that refuses every key is unhealthy even if no other member could serve its clients.
     pub(crate) fn unhealthy_cause(&self) -> Option<Cause> {
-        if self.progress().outlook() == Outlook::QuorumGone {
+        if self.condition().health == Health::Distrusted {
+            Some(Cause::Damaged)
+        } else if self.progress().outlook() == Outlook::QuorumGone {
             None
         } else {
             self.lasting_stall()

@@ -79,6 +79,7 @@ impl Process {
             }
             Action::Fetch(part) => Event::Fetched(self.fetch(part).await),
             Action::Checkpoint => Event::Done(self.running().checkpoint().await),
+            Action::EndQuarantine => Event::Done(self.running().node.end_database_quarantine()),
             Action::Store(task) => self.with_storage(|storage| storage.run(task, unix_time())).await,
         })
     }
@@ -100,7 +101,11 @@ impl Process {
         node.notice_damage();
         let found = state.borrow().clone();
         let quarantine = match found {
-            Some(found) => Some((found, self.with_storage(|storage| storage.inspect(unix_time())).await)),
+            Some(found) => {
+                let mut local = self.with_storage(|storage| storage.inspect(unix_time())).await;
+                local.is_disproved = node.backend().is_damage_disproved();
+                Some((found, local))
+            }
             None => None,
         };
         let progress = node.progress();

@@ -110,6 +110,7 @@ impl ApplyMachine {
             "stopped applying entries until this member is repaired",
             &[field("error", error.to_string())],
         );
+        node.backend().confirm_damage();
         self.is_halted = true;
     }
 

@@ -155,6 +155,10 @@ impl CommitThread {
                 Err(reason) => {
                     let fields = [field("remote-peer-id", to.to_string()), field("error", reason)];
                     log::warn("failed to send database snapshot", &fields);
+                    if node.condition().is_quarantined() {
+                        let message = "this leader is quarantined; a lagging voter gets its entries from the WAL, if that has them";
+                        log::info(message, &fields[..1]);
+                    }
                     return node.raft().send(RaftCommand::Input(Input::SnapshotSent(to, false)));
                 }
             };

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use member::bootstrap;
 use member::handles::Handles;
+use member::internal::recheck::{Recheck, Step};
 use member::maintenance::scrub::{Progress, Scrub};
 use member::repair::{Evidence, Quarantine, REPEAT_WINDOW};
 use world::Disk;
@@ -14,6 +15,7 @@ use world::recovery::uncounted;
 use super::SECOND;
 use super::disks::copy;
 use super::events::Event;
+use super::incarnation::Incarnation;
 use super::injected::InjectedBug;
 use super::run::Cluster;
 
@@ -65,11 +67,26 @@ impl Cluster {
         let Some(handles) = self.hosts[host].incarnation.as_ref().map(|running| Handles::of(&running.parts)) else {
             return;
         };
+        let quarantine = self.hosts[host].process.as_ref().and_then(|process| process.quarantine.as_ref());
+        if quarantine.is_some_and(Quarantine::is_refutable) {
+            let mut recheck = Recheck::new(&config.repair_files(&disk));
+            while recheck.step(Duration::ZERO, &handles) == Step::More {}
+        }
         match std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != Progress::More) {
             Some(Progress::Damaged(found)) => self.fail(format!("m{host} finds damage in intact files: {found:?}")),
             Some(Progress::Clean) => self.reach("a scrub found no damage"),
             _ => {}
         }
+    }
+
+    pub(super) fn end_quarantine(&mut self, host: usize) -> Result<(), String> {
+        if !self.member_at(host).parts.backend.dismiss_damage() {
+            return Err("a snapshot has replaced the database".to_owned());
+        }
+        self.reach("a recheck ended a quarantine");
+        self.hosts[host].process.iter_mut().for_each(|process| process.quarantine = None);
+        self.hosts[host].incarnation.iter_mut().for_each(Incarnation::end_quarantine);
+        Ok(())
     }
 
     /// A member that loses its disk before it has published its name can still get its old ID back. A late initial

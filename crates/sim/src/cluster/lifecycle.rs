@@ -180,6 +180,7 @@ impl Cluster {
             Action::RequestCopy { donor, .. } => Event::Offered(self.offer(host, &donor).map(Box::new)),
             Action::Fetch(part) => Event::Fetched(self.fetch(host, &part)),
             Action::Checkpoint => return self.checkpoint(host),
+            Action::EndQuarantine => Event::Done(self.end_quarantine(host)),
             Action::Store(task) => self.store(host, task)?,
         }))
     }
@@ -274,6 +275,9 @@ impl Cluster {
             local.free_bytes = u64::MAX;
         }
         let running = self.member_at(host);
+        if let Some((_, local)) = &mut quarantine {
+            local.is_disproved = running.parts.backend.is_damage_disproved();
+        }
         let is_recent = |at| running.now < at + 2 * self.hosts[host].config.election();
         Observation {
             cluster: running.parts.cluster_id,

@@ -23,7 +23,7 @@ pub fn checksums() -> Checksums {
     }
 }
 
-fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
+pub fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer), BackendError> {
     let options = Options {
         initial_map: 1 << 20,
         page_size: Some(1024),
@@ -35,7 +35,7 @@ fn open_with(disk: &SimDisk, has_checksums: bool) -> Result<(Backend, Committer)
     Ok((backend, committer))
 }
 
-fn open(disk: &SimDisk) -> (Backend, Committer) {
+pub fn open(disk: &SimDisk) -> (Backend, Committer) {
     open_with(disk, true).expect("opens")
 }
 
@@ -44,7 +44,7 @@ pub fn at(revision: i64) -> RevisionKey {
 }
 
 /// Writes one revision and one lease, and compacts every third revision.
-fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Result<(), BackendError> {
+pub fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Result<(), BackendError> {
     let mut batch = Batch::new();
     batch.put_revision(at(revision), format!("value {revision:050}").into());
     batch.delete_revisions([at(revision - 2)].into_iter().filter(|_| revision % 3 == 0).collect());
@@ -54,7 +54,7 @@ fn write((backend, committer): &mut (Backend, Committer), revision: i64) -> Resu
     committer.commit().map(drop)
 }
 
-fn filled() -> SimDisk {
+pub fn filled() -> SimDisk {
     let disk = SimDisk::new();
     let mut opened = open(&disk);
     (1..=REVISIONS).for_each(|revision| write(&mut opened, revision).unwrap());

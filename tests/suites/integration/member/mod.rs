@@ -12,6 +12,7 @@ mod json;
 mod lifecycle;
 mod node;
 mod restarts;
+mod restored_wal;
 mod sets;
 mod snapshots;
 mod wal_dir;

@@ -1,6 +1,7 @@
 //! What a restart reads, and when it trusts the page cache.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use member::bootstrap::{CleanStop, Config, Note};
@@ -106,16 +107,18 @@ fn only_the_segments_after_the_disk_snapshot_are_read() {
 }
 
 #[test]
-fn small_writes_are_committed_once_a_second_or_at_a_pause_and_large_ones_at_once() {
+fn only_frequent_small_writes_wait_a_second_for_their_commit() {
     let disk = SimDisk::new();
     let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
     let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
     let (mut pacer, mut member) = (CommitPacer::default(), Handles::of(&node.parts));
     put(&mut node, 1, 100);
+    assert!(pacer.is_due(Duration::ZERO, &member), "light writes");
+    put(&mut node, 60, 100);
     assert!(!pacer.is_due(TICK, &member));
-    put(&mut node, 2, 100);
+    put(&mut node, 60, 100);
     assert!(!pacer.is_due(2 * TICK, &member));
-    put(&mut node, 3, 100);
+    put(&mut node, 60, 100);
     assert!(pacer.is_due(MAX_COMMIT_DELAY, &member));
     assert!(!pacer.is_due(MAX_COMMIT_DELAY + TICK, &member));
     assert!(pacer.is_due(MAX_COMMIT_DELAY + TICK, &member), "at a pause");

@@ -1,11 +1,12 @@
-//! The commands for a member that cannot start on its data. An operator can run them as printed.
+//! The commands for a member whose data is damaged. An operator can run them as printed.
 
 use std::path::{Path, PathBuf};
 
 use world::DynDisk;
 
 use super::Overview;
-use crate::bootstrap::OpenError;
+use crate::bootstrap::{Config, OpenError};
+use crate::repair::{Evidence, Quarantine};
 
 /// Quotes a word for a POSIX shell, if it needs that.
 pub fn shell_word(word: impl std::fmt::Display) -> String {
@@ -42,6 +43,34 @@ pub fn unused_path(disk: &DynDisk, path: &Path) -> PathBuf {
         .expect("the range is unbounded")
 }
 
+fn recover_command(config: &Config) -> String {
+    let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir={}", shell_path(dir)));
+    format!(
+        "etcdutl recover --data-dir={}{}",
+        shell_path(&config.data_dir),
+        wal_dir.unwrap_or_default()
+    )
+}
+
+/// What the operator can do for a member that cannot repair itself. `running_in` is its quarantine, if it runs.
+pub(crate) fn quarantine_advice(config: &Config, running_in: Option<&Quarantine>) -> String {
+    let mut advice = "see the runbook EtcdMemberQuarantined".to_owned();
+    if running_in.is_some_and(Quarantine::is_refutable) {
+        advice += ". The quarantine ends automatically once each corrupt revision is superseded and compacted";
+    }
+    // A member with a damaged WAL could not start again.
+    if running_in.is_some_and(|found| found.evidence != Evidence::Wal) {
+        advice += &format!(
+            ". If the database was edited on purpose, as with bbolt surgery, accept it as it is, including any corrupt \
+             value: stop this member, run `{}`, and start it. If no quorum of undamaged members is left, stop all \
+             members, and run `{}`, with --compare for each other member's data directory",
+            accept_command(&config.data_dir),
+            recover_command(config)
+        );
+    }
+    advice
+}
+
 impl Overview {
     /// `backup` is the URL of `--backup-to`, without credentials.
     pub fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
@@ -69,12 +98,9 @@ impl Overview {
 
     fn recover_command(&self, disk: &DynDisk, backup: Option<&str>) -> String {
         let config = &self.config;
-        let mut command = format!("etcdutl recover --data-dir={}", shell_path(&config.data_dir));
-        if let Some(dir) = &config.wal_dir {
-            command += &format!(" --wal-dir={}", shell_path(dir));
-            if !disk.exists(dir).unwrap_or(true) {
-                command = format!("mkdir -p {} && {command}", shell_path(dir));
-            }
+        let mut command = recover_command(config);
+        if let Some(dir) = config.wal_dir.as_ref().filter(|dir| !disk.exists(dir).unwrap_or(true)) {
+            command = format!("mkdir -p {} && {command}", shell_path(dir));
         }
         if self.member().is_none() && self.members.members.values().any(|member| member.name == config.name) {
             command += &format!(" --name={}", shell_word(&config.name));

@@ -22,6 +22,7 @@ use super::database::{self, Database};
 use super::{Config, OpenError, damage, v2, wal_scan};
 use crate::cluster::State;
 
+pub(crate) use advice::quarantine_advice;
 pub use advice::{accept_command, shell_word, unused_path};
 pub use base::{Base, Source};
 pub use log::{Digest, EntryId, Log, Run};

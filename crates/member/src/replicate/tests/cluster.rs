@@ -5,6 +5,7 @@ use raft::Storage;
 
 use super::*;
 
+mod backfill;
 mod departure;
 mod early_commit;
 mod failover;

@@ -209,6 +209,7 @@ fn damaged_members_repair_themselves() {
         "a copy that was damaged in transit was refused",
         "a member that had lost its data joined under a new ID",
         "a scrub found no damage",
+        "a recheck ended a quarantine",
         "a member formed a cluster with --auto-join",
         "the peers confirmed a new initial member",
         "a member voted until its copy was verified",
@@ -289,7 +290,7 @@ fn unrevoked_expired_lease_is_not_reported_as_not_found() {
 
 #[test]
 fn overwritten_entries_stay_overwritten() {
-    holds_on_path(69, &of_members(3), "a member started with overwritten entries after its snapshot");
+    holds_on_path(83, &of_members(3), "a member started with overwritten entries after its snapshot");
 }
 
 #[test]

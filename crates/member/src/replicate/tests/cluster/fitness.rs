@@ -9,7 +9,7 @@ use crate::propose::Body;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(10);
-const DEFAULT: Option<Settings> = with_priority(50);
+pub(super) const DEFAULT: Option<Settings> = with_priority(50);
 
 const fn with_priority(priority: u32) -> Option<Settings> {
     Some(Settings {

@@ -8,7 +8,7 @@ const VALUE_BYTES: usize = 10_000;
 
 /// A cluster in which one follower has missed large writes and reconnected. Also returns the leader, that follower and
 /// the leader's WAL.
-fn with_lagging_follower() -> (TestCluster, usize, usize, Vec<raftpb::Entry>) {
+pub(super) fn with_lagging_follower() -> (TestCluster, usize, usize, Vec<raftpb::Entry>) {
     let mut cluster = TestCluster::new(3);
     let leader = cluster.elect();
     let lagging = (leader + 1) % 3;

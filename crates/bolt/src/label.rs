@@ -1,0 +1,37 @@
+//! A few bytes that the caller attaches to a commit, in the padding of its meta page.
+//!
+//! bbolt never reads that padding, and each of its commits fills it with zeros, as does a database image. So a label
+//! shows which program made the last commit, which no other file could prove. No checksum covers it.
+
+use std::io;
+use std::ops::Range;
+
+use crate::meta::META_BYTES;
+use crate::{Announcement, Db};
+
+/// All zeros for a commit without a label.
+pub type Label = [u8; 16];
+
+/// In the same sector as the meta page's fields, so that both are written together.
+pub(crate) const PLACE: Range<usize> = META_BYTES..META_BYTES + size_of::<Label>();
+
+impl Db {
+    /// As [`Db::announce_commits`], and gives each commit the label that `announce` returns.
+    #[doc(hidden)]
+    pub fn label_commits(&self, announce: impl FnMut(Announcement) -> Label + Send + 'static) {
+        self.writer.lock().announce = Some(Box::new(announce));
+    }
+
+    /// The label of the last commit. No commit may be in progress.
+    ///
+    /// # Errors
+    /// From the disk.
+    #[doc(hidden)]
+    pub fn label(&self) -> io::Result<Label> {
+        let version = self.current();
+        let offset = version.meta.page() * version.handle.page_size as u64 + PLACE.start as u64;
+        let mut label = Label::default();
+        version.handle.file.read_exact_at(&mut label, offset)?;
+        Ok(label)
+    }
+}

@@ -1,0 +1,47 @@
+//! Steps `member::internal::recheck` while this member is quarantined for its database.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use member::internal::recheck::{Recheck, Step};
+use member::repair::{Files, Quarantine};
+use telemetry::log::{self, field};
+
+use crate::node::Node;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(node: Arc<Node>, files: Files) {
+    let mut quarantine = node.watch_quarantine();
+    let is_refutable = |state: &Option<Quarantine>| state.as_ref().is_some_and(Quarantine::is_refutable);
+    while quarantine.wait_for(is_refutable).await.is_ok() {
+        tokio::select! {
+            _ = quarantine.changed() => {}
+            () = repeat(&node, Recheck::new(&files)) => return,
+        }
+    }
+}
+
+/// An attempt takes half of the time. It returns only if the member stops.
+async fn repeat(node: &Arc<Node>, mut recheck: Recheck) {
+    let mut pause = POLL_INTERVAL;
+    loop {
+        tokio::time::sleep(pause).await;
+        let (member, started) = (node.clone(), Instant::now());
+        let stepped = tokio::task::spawn_blocking(move || (recheck.step(member.now(), member.state()), recheck));
+        let Ok((step, returned)) = stepped.await else { return };
+        (recheck, pause) = (returned, POLL_INTERVAL);
+        match step {
+            Step::Idle => {}
+            Step::More => pause = started.elapsed(),
+            Step::Damaged(found) => node.quarantine(found),
+            Step::Unproven(reason) => log::warn(
+                "failed to verify the database on the disk, so the quarantine continues",
+                &[
+                    log::error_field(&reason),
+                    field("advice", "save a snapshot, then restart this member, which verifies the disk again"),
+                ],
+            ),
+        }
+    }
+}
