@@ -2,5 +2,5 @@
 
 pub use bolt::internal::previous_commit;
 
-pub use crate::checksums::last_index::last_consistent_index;
+pub use crate::checksums::testimony::{confirms, last_consistent_index};
 pub use crate::checksums::{DiskCheck, Record, unverified_marker};

@@ -278,7 +278,13 @@ impl Driver {
             Action::RequestCopy { donor, .. } => Event::Offered(self.offer(&donor, rng)),
             Action::Fetch(part) => Event::Fetched(Ok(self.fetch(&part, rng))),
             Action::Store(task) => self.store(task),
-            Action::CheckBackup | Action::CompareHashes { .. } | Action::Stop(_) => Event::Done(Ok(())),
+            Action::Recheck(_) => Event::Rechecked(None),
+            Action::Hash { .. } => Event::Hashed(Some(mvcc::HashKv {
+                hash: 1,
+                revision: 1,
+                compact_revision: -1,
+            })),
+            Action::CheckBackup | Action::Stop(_) => Event::Done(Ok(())),
             Action::Contact(_)
             | Action::Confirm
             | Action::AskForPromotion(_)
@@ -411,6 +417,8 @@ pub fn joins() -> Iteration {
             Some(found) => Event::StartFailed(Some(Damage {
                 found,
                 is_read_error: false,
+                advice: String::new(),
+                is_alone: false,
                 identity: None,
             })),
         };
@@ -442,6 +450,8 @@ pub fn repairs() -> Iteration {
             Event::StartFailed(Some(Damage {
                 found: found.clone(),
                 is_read_error: false,
+                advice: String::new(),
+                is_alone: false,
                 identity: Some(identity),
             }))
         };

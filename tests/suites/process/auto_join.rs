@@ -208,9 +208,7 @@ async fn a_waiting_member_asks_systemd_for_more_time() {
 async fn no_empty_cluster_forms_beside_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup");
-    // A link can be replaced without a moment in which the target is missing.
-    fs::create_dir(dir.path().join("share")).unwrap();
-    std::os::unix::fs::symlink("share", &backup).unwrap();
+    fs::create_dir(&backup).unwrap();
     let mut cluster = configured(dir.path(), &[1], &[("backup-to", format!("file://{}", backup.display()))]);
     cluster.restart(0);
     cluster.put(0, "key", "value").await;
@@ -229,8 +227,8 @@ async fn no_empty_cluster_forms_beside_a_backup() {
     until(async || waits_because("etcdutl snapshot restore file://").await, || cluster.log(0)).await;
 
     // A second reason shows that the member has checked again, instead of forming a cluster after its warning.
-    fs::write(dir.path().join("file"), "not a directory").unwrap();
-    fs::rename(dir.path().join("file"), &backup).unwrap();
+    fs::rename(&backup, dir.path().join("moved")).unwrap();
+    fs::write(&backup, "not a directory").unwrap();
     until(async || waits_because("cannot be listed").await, || cluster.log(0)).await;
 }
 

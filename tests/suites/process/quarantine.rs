@@ -95,7 +95,9 @@ async fn a_lone_member_that_refuses_every_key_is_unready_until_its_data_is_accep
     };
     assert_eq!(["/readyz", "/health", "/livez"].map(passes), [false, false, true]);
     stop(&mut cluster, 0);
-    let accepted = Command::new("sh").args(["-c", last_command(&cluster.log(0))]).status();
+    let log = cluster.log(0);
+    let accept = log.split('`').find(|command| command.starts_with("rm ")).unwrap();
+    let accepted = Command::new("sh").args(["-c", accept]).status();
     assert!(accepted.unwrap().success());
     cluster.restart(0);
     until(async || ensure(passes("/readyz"), "unready"), || cluster.log(0)).await;

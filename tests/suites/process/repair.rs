@@ -439,6 +439,8 @@ async fn the_offline_tools_do_not_hide_damage() {
         output_dir: None,
         bump_revision: 1,
     };
+    // With it, a recovery would not need the database.
+    fs::remove_dir_all(data.join("member/wal")).unwrap();
     let failures = || {
         let recovered = etcdutl::recover::recover(&disk, &recover, log::nowhere).map(drop);
         let migrated = etcdutl::migrate::migrate(&disk, data, "3.6", true, log::nowhere);

@@ -29,16 +29,20 @@ fn shell(command: &str) {
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
 }
 
-/// Runs `etcdutl recover`, and the commands that put its result in place.
-fn recover_in_place(cluster: &Cluster, index: usize) {
+fn run_recover(cluster: &Cluster, index: usize, others: &[usize]) -> Result<String, etcdutl::Failure> {
     let request = Recover {
         data_dir: cluster.specs[index].data.clone(),
-        compare: Vec::new(),
+        compare: others.iter().map(|other| cluster.specs[*other].data.clone()).collect(),
         output_dir: None,
         bump_revision: 1000,
     };
     let disk: DynDisk = std::sync::Arc::new(OsDisk::default());
-    let report = recover(&disk, &request, etcdutl::log::nowhere).unwrap();
+    recover(&disk, &request, etcdutl::log::nowhere)
+}
+
+/// Runs `etcdutl recover`, and the commands that put its result in place.
+fn recover_in_place(cluster: &Cluster, index: usize) {
+    let report = run_recover(cluster, index, &[]).unwrap();
     assert!(report.contains("fence the old members"), "{report}");
     report.lines().filter(|line| line.starts_with("  mv ")).for_each(shell);
 }
@@ -154,6 +158,15 @@ async fn a_recovered_member_restarts_beside_an_old_leader_and_stops_it() {
         await_exit(&mut cluster, index, 0);
     }
     assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("new"));
+
+    cluster.kill(0);
+    let refusal = run_recover(&cluster, 1, &[0, 2]).unwrap_err();
+    assert!(refusal.text.contains("was already recovered"), "{refusal}");
+    assert!(
+        run_recover(&cluster, 1, &[2])
+            .unwrap()
+            .contains("Possible data loss: this cluster was recovered")
+    );
 }
 
 #[tokio::test]
@@ -170,6 +183,14 @@ async fn a_second_survivor_does_not_start_beside_the_first() {
     for index in [1, 2] {
         assert!(await_exit(&mut cluster, index, 1).contains("still has a leader"));
     }
+
+    // A supervisor's retry during an outage does not end the refusal. Only the printed command does.
+    cluster.kill(0);
+    cluster.restart(1);
+    let refusal = logged(&await_exit(&mut cluster, 1, 1), "error");
+    shell(refusal.as_str().unwrap().split('`').nth(1).unwrap());
+    cluster.restart(1);
+    assert_eq!(cluster.get(1, "owner", false).await.as_deref(), Some("old"));
 }
 
 /// An ordinary removal is no recovery.

@@ -7,11 +7,11 @@ mod disk_check;
 mod file;
 mod findings;
 mod frame;
-pub(crate) mod last_index;
 mod rewrite;
 mod scan;
 mod startup;
 mod table;
+pub(crate) mod testimony;
 
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;

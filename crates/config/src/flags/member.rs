@@ -8,8 +8,8 @@ pub(super) const MEMBER: &[Flag] = &[
         "backend-batch-interval",
         Duration(|c| &mut c.backend_batch_interval),
         "0s",
-        "Maximum time between commits of the backend database; 0 means 100ms under load, and up to 1s when there \
-         is little to commit.",
+        "Maximum time between commits of the backend database; 0 means 100ms, and up to 1s above 500 changes per \
+         second.",
     ),
     flag(
         "backend-batch-limit",

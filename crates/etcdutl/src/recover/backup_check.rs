@@ -26,6 +26,8 @@ pub(super) struct Ahead {
     /// Quoted for a shell.
     pub url: String,
     pub summary: String,
+    /// It has branched off before the end of the directories' data.
+    pub is_fork: bool,
 }
 
 /// A backup's URL without credentials.
@@ -85,6 +87,7 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
                         instead = Some(Ahead {
                             url,
                             summary: summary(ahead),
+                            is_fork: branch_point(ahead, own).is_some_and(|index| index < last),
                         });
                     }
                     (text, committed)
@@ -115,6 +118,15 @@ struct Histories {
     successors: Vec<History>,
 }
 
+/// The index at which `history` left this cluster's, unless it is one of those.
+fn branch_point(history: &History, own: &[History]) -> Option<u64> {
+    let links = own.iter().filter_map(|own| history.link_to(own.name));
+    links
+        .map(|link| link.index)
+        .max()
+        .filter(|_| own.iter().all(|own| own.name != history.name))
+}
+
 /// The history from which the most data can be restored.
 fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [History]) -> Option<&'h History> {
     let own = ahead.max_by_key(|history| (!history.snapshots.is_empty(), history.tip()));
@@ -132,8 +144,12 @@ fn list(url: &str, ours: &[&Assessment], verified: Option<&Bookmark>) -> Result<
     let own = own.cloned();
     let cluster = ours.iter().find_map(|survivor| Some(survivor.overview.log.identity?.0.0));
     let cluster = cluster.or_else(|| own.as_ref()?.cluster());
-    // If no file names the cluster any more, the operator's URL does.
-    let cluster = cluster.or_else(|| all.iter().rev().find_map(History::cluster));
+    // If no file names the cluster any more, the operator's URL does, unless several clusters share it.
+    let is_only = |newest: &&History| {
+        all.iter()
+            .all(|it| it.cluster() == newest.cluster() || newest.link_to(it.name).is_some())
+    };
+    let cluster = cluster.or_else(|| all.last().filter(is_only)?.cluster());
     // An earlier cluster with the same flags had the same ID.
     let is_earlier = |history: &History| {
         own.as_ref()

@@ -11,12 +11,16 @@ pub struct Choice {
     pub plan: Plan,
     /// The membership as of the plan's last entry, or a later one that a file shows.
     pub state: State,
+    /// The membership without the changes that are not known to be committed. Either one may have been in force.
+    settled: State,
     /// The voters whose directories are intact.
     pub intact: Vec<MemberId>,
     /// The last index of the most advanced of those.
     intact_until: u64,
-    /// The voters whose WALs are missing, were created again, or not usable to their ends.
-    pub lost: Vec<Member>,
+    /// The voters whose WALs are usable to their ends, and were not created again.
+    covered: Vec<MemberId>,
+    /// A member has stopped for a recovered cluster.
+    pub is_superseded: bool,
     /// The highest index that any file shows to have been committed.
     pub committed: u64,
 }
@@ -54,15 +58,28 @@ pub fn was_emptied(found: &Overview, state: &State) -> bool {
     member.is_some_and(|member| !member.client_urls.is_empty()) && found.log.last.term <= 1
 }
 
+fn voters(state: &State) -> impl Iterator<Item = &Member> {
+    state.members.values().filter(|member| !member.is_learner)
+}
+
+fn quorum(state: &State) -> usize {
+    voters(state).count() / 2 + 1
+}
+
 impl Choice {
     pub fn new(plan: Plan, found: &[&Assessment]) -> Choice {
         let committed = found.iter().map(|found| found.overview.committed).max().unwrap_or(0);
         let state = if committed > plan.last.index {
             latest_members(found)
         } else {
-            plan.members()
+            plan.members(plan.last.index)
         };
-        let is_voter = |id: MemberId| state.members.get(&id.0).is_some_and(|member| !member.is_learner);
+        let settled = if committed > plan.last.index {
+            state.clone()
+        } else {
+            plan.members(plan.committed())
+        };
+        let is_voter = |id: MemberId| voters(&state).chain(voters(&settled)).any(|member| member.id() == id);
         let voters = found
             .iter()
             .filter(|found| found.overview.member().is_some_and(is_voter) && !was_emptied(&found.overview, &state));
@@ -77,35 +94,43 @@ impl Choice {
             .filter(is_covered)
             .filter_map(Overview::member)
             .collect();
-        let lost = state
-            .members
-            .values()
-            .filter(|member| !member.is_learner && !covered.contains(&member.id()));
         Choice {
-            lost: lost.cloned().collect(),
+            covered,
+            is_superseded: found.iter().any(|found| found.overview.is_superseded),
             intact: ids,
             intact_until: intact.map(|found| found.log.last.index).max().unwrap_or(0),
             committed,
             plan,
             state,
+            settled,
         }
     }
 
     pub fn voters(&self) -> usize {
-        self.state.members.values().filter(|member| !member.is_learner).count()
+        voters(&self.state).count()
     }
 
     pub fn quorum(&self) -> usize {
-        self.voters() / 2 + 1
+        quorum(&self.state)
     }
 
     /// Whether the intact members can resume as the original cluster, with every committed entry.
     pub fn has_quorum(&self) -> bool {
-        self.intact.len() >= self.quorum() && self.intact_until >= self.committed
+        let resumes =
+            |state: &State| voters(state).filter(|member| self.intact.contains(&member.id())).count() >= quorum(state);
+        resumes(&self.state) && resumes(&self.settled) && !self.is_superseded && self.intact_until >= self.committed
+    }
+
+    /// The voters whose WALs are lost, if they are a quorum.
+    pub fn lost_quorum(&self) -> Option<Vec<&Member>> {
+        [&self.state, &self.settled].into_iter().find_map(|state| {
+            let lost: Vec<&Member> = voters(state).filter(|member| !self.covered.contains(&member.id())).collect();
+            (lost.len() >= quorum(state)).then_some(lost)
+        })
     }
 
     /// Whether a committed entry is out of reach, or the lost voters are a quorum that may have committed more.
     pub fn may_have_lost_writes(&self) -> bool {
-        self.committed > self.plan.last.index || self.lost.len() >= self.quorum()
+        self.committed > self.plan.last.index || self.is_superseded || self.lost_quorum().is_some()
     }
 }

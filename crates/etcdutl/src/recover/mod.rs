@@ -32,6 +32,9 @@ pub use crate::deprecated::recover::*;
 /// The default of `--bump-revision`.
 const DEFAULT_BUMP: u64 = 1_000_000_000;
 
+const FORKED: &str = "\nWarning: that history is of a cluster that was restored or recovered from this one, and these \
+    directories hold writes that it lacks. Decide which to keep. If that cluster was abandoned, do not restore it.";
+
 /// The flags of `recover`, under the same names.
 #[derive(Clone, Debug)]
 pub struct Recover {
@@ -96,6 +99,13 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let plan = choice.as_ref().map(|choice| &choice.plan);
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), |choice| choice.state.clone());
     let report = report::directories(&survivors, &ours, &state);
+    let cluster = ours
+        .iter()
+        .find_map(|found| found.overview.log.identity)
+        .map(|(cluster, _)| cluster);
+    if let Some(successor) = survivors.iter().find(|found| survivor::succeeds(disk, found, cluster)) {
+        return Err(refusals::recovered_before(&successor.overview.config, request, options, &report));
+    }
     if let Some(choice) = &choice {
         if let Some(reason) = divergence::find(&ours, choice) {
             return Err(refusals::divergent(&reason, &ours, request, options, &report));
@@ -117,10 +127,12 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
     if let Some(ahead) = &backup.ahead {
         return Err(Failure::new(backup_check::IS_AHEAD).advise(format!(
-            "{report}The backup reaches {}. Possible data loss: any write after that. To keep its writes, make sure that \
-             no old member can run, restore it as a one-member cluster, and start that member with its usual flags:\n  \
-             {}\n  {}\nTo recover without them{}, add --ignore-backup",
+            "{report}The backup reaches {}. Possible data loss: any write after that.{}\nOld members do not stop for a \
+             restored cluster, and can serve beside it. So fence them first: disable their services, and keep a host that \
+             you cannot reach powered off. To keep the backup's writes, restore it as a one-member cluster, and start that \
+             member with its usual flags:\n  {}\n  {}\nTo recover without them{}, add --ignore-backup",
             ahead.summary,
+            if ahead.is_fork { FORKED } else { "" },
             restore_command(&ahead.url, own, &output, request.bump_revision),
             commands().join("\n  "),
             if damaged.is_some() { ", or from a damaged database" } else { "" },
@@ -148,10 +160,6 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             display_name(own)
         )
     } else {
-        let cluster = ours
-            .iter()
-            .find_map(|found| found.overview.log.identity)
-            .map(|(cluster, _)| cluster);
         let dirs = ours.iter().map(|found| found.overview.config.data_dir.as_path());
         let surviving_data = SurvivingData {
             plan: choice.plan.clone(),
@@ -165,7 +173,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         report::plan(&choice.plan),
         report::loss(disk, choice),
         backup.text,
-        report::warnings(&survivors, own, options),
+        report::warnings(&survivors, &choice.plan, own, options),
         steps::describe(&commands(), own, &state)
     ))
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
+use member::bootstrap::Config;
 use member::internal::assessment::{Assessment, Plan, accept_command};
 
 use super::choice::Choice;
@@ -41,27 +42,36 @@ pub fn command(request: &Recover, options: &Options) -> String {
     text
 }
 
+/// A line with the command for only this directory.
+fn alone(config: &Config, request: &Recover, options: &Options) -> String {
+    let request = Recover {
+        data_dir: config.data_dir.clone(),
+        compare: Vec::new(),
+        ..request.clone()
+    };
+    let options = Options {
+        wal_dir: config.wal_dir.clone(),
+        compare_wal_dirs: Vec::new(),
+        name: None,
+        ..options.clone()
+    };
+    format!("\n  {}", command(&request, &options))
+}
+
+pub fn recovered_before(successor: &Config, request: &Recover, options: &Options, report: &str) -> Failure {
+    Failure::new(format!("{} was already recovered from this cluster", successor.data_dir.display())).advise(format!(
+        "{report}Only it has the writes since that recovery. To give them up, leave it out. To keep them, run:{}",
+        alone(successor, request, options)
+    ))
+}
+
 pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options: &Options, report: &str) -> Failure {
     let mut plans: Vec<Plan> = ours.iter().filter_map(|found| Plan::select(&[found])).collect();
     plans.sort_by_key(|plan| Reverse(plan.last.index));
-    let alone = |Plan { owner, .. }| {
-        let request = Recover {
-            data_dir: owner.data_dir,
-            compare: Vec::new(),
-            ..request.clone()
-        };
-        let options = Options {
-            wal_dir: owner.wal_dir,
-            compare_wal_dirs: Vec::new(),
-            name: None,
-            ..options.clone()
-        };
-        format!("\n  {}", command(&request, &options))
-    };
     Failure::new(format!("the directories hold different histories: {reason}")).advise(format!(
         "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
          directory, then recover from the one whose revision shows the data that you want. The longest history is first:{}",
-        plans.into_iter().map(alone).collect::<String>()
+        plans.iter().map(|plan| alone(&plan.owner, request, options)).collect::<String>()
     ))
 }
 

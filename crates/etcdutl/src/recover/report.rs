@@ -84,6 +84,11 @@ pub fn loss(disk: &DynDisk, choice: &Choice) -> String {
     if !choice.may_have_lost_writes() {
         return "No acknowledged write is lost: each one is in at least one of these WALs.".to_owned();
     }
+    if choice.is_superseded {
+        return "Possible data loss: this cluster was recovered before, and these directories lack every write since. If \
+                the recovered cluster's data still exists, use that instead."
+            .to_owned();
+    }
     if choice.committed > choice.plan.last.index {
         return format!(
             "Possible data loss: writes after that Raft index. The entries up to index {} were committed, and cannot be \
@@ -92,7 +97,7 @@ pub fn loss(disk: &DynDisk, choice: &Choice) -> String {
         );
     }
     let when = last_written(disk, &choice.plan).map(|at| format!(" (written at {})", at.rfc3339()));
-    let mut names: Vec<_> = choice.lost.iter().map(display_name).collect();
+    let mut names: Vec<_> = choice.lost_quorum().into_iter().flatten().map(display_name).collect();
     names.sort_unstable();
     format!(
         "Possible data loss: writes after that Raft index{} that reached only {}.",
@@ -109,7 +114,7 @@ fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
 }
 
 /// What the operator must rule out before using the result.
-pub fn warnings(found: &[Assessment], own: &Member, options: &Options) -> String {
+pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Options) -> String {
     let warn = |found: &Assessment| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
@@ -118,6 +123,13 @@ pub fn warnings(found: &[Assessment], own: &Member, options: &Options) -> String
         )
     };
     let mut text: String = found.iter().filter(|found| !found.overview.log.exists).map(warn).collect();
+    if plan.base.is_unconfirmed {
+        text += &format!(
+            "Warning: {} is older than its WAL, and no checksum confirms it. Do not use this result if that file may be \
+             from an earlier cluster.\n",
+            plan.owner.db_path().display()
+        );
+    }
     if found[0].overview.member().is_none() && options.name.is_none() {
         let (dir, name) = (found[0].overview.config.data_dir.display(), display_name(own));
         text += &format!(

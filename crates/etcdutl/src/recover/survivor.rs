@@ -6,6 +6,7 @@ use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
 use member::internal::assessment::Assessment;
+use member::internal::succession::Files;
 use prost::Message;
 use world::DynDisk;
 
@@ -45,7 +46,6 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
         wal_dir,
         ..Config::single("", dir.to_owned(), "", "")
     };
-    files::check_unlocked(disk, &config.db_path())?;
     let (given, own) = (identity(disk, &config.wal_dir()), identity(disk, &config.default_wal_dir()));
     if given.zip(own).is_some_and(|(given, own)| given != own) {
         let text = format!(
@@ -58,9 +58,20 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
     Assessment::read(disk, &config).map_err(failure)
 }
 
+/// Whether this directory belongs to another cluster, which was recovered from `cluster` and has had a leader since.
+pub fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>) -> bool {
+    let (log, files) = (&found.overview.log, Files::new(disk, &found.overview.config.member_dir()));
+    let (Some(cluster), Ok(Some(lineage))) = (cluster, files.lineage()) else {
+        return false;
+    };
+    let is_other = log.identity.is_some_and(|(own, _)| own != cluster);
+    is_other && log.last.term > 1 && lineage.predecessors.iter().any(|it| it.cluster == Some(cluster.0))
+}
+
 pub fn failure(error: OpenError) -> Failure {
     match error {
         OpenError::Disk { path, error } => Failure::new(compat::errno::at_path("access", &path, &error)),
+        OpenError::DatabaseLocked(path) => files::open_failure(&bolt::OpenError::Locked, &path),
         error => Failure::new(error.to_string()),
     }
 }

@@ -52,6 +52,10 @@ impl Cluster {
 
     /// Appends committed entries of term 2 to a member's WAL.
     fn append(&self, member: u64, entries: &[(EntryType, Bytes)]) {
+        self.append_with_commit(member, entries, entries.len() as u64);
+    }
+
+    fn append_with_commit(&self, member: u64, entries: &[(EntryType, Bytes)], committed: u64) {
         let start = walpb::Snapshot {
             index: Some(self.voters),
             term: Some(1),
@@ -72,7 +76,7 @@ impl Cluster {
         let state = HardState {
             term: Some(2),
             vote: Some(0),
-            commit: Some(last + entries.len() as u64),
+            commit: Some(last + committed),
         };
         let batch = WalBatch {
             entries: &entries,
@@ -398,6 +402,16 @@ fn recovers_from_a_removed_member() {
         &["which was removed from the cluster", "that reached only m0, m1."],
     );
     assert_eq!(cluster.recovered_keys(), 2);
+}
+
+#[test]
+fn an_uncommitted_removal_does_not_shrink_the_quorum() {
+    for (voters, expected) in [(3, "that reached only m1, m2."), (2, "new one-member cluster")] {
+        let cluster = Cluster::new(voters, "a");
+        let remove = MemberChange::Remove(cluster.id_of(1)).to_entry(99);
+        cluster.append_with_commit(0, &[(EntryType::EntryConfChange, remove)], 0);
+        assert_contains(&cluster.recover(&[0]).unwrap(), &[expected]);
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl OpenError {
 }
 
 /// A new member's IDs, and the members of the cluster that it bootstraps or joins.
-struct InitialMembership {
+pub(super) struct InitialMembership {
     own: MemberId,
     cluster: ClusterId,
     members: Vec<Member>,
@@ -39,7 +39,7 @@ struct InitialMembership {
 /// member's WAL stays empty until the leader replicates to it.
 pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, OpenError> {
     check_wal_dir(disk, config)?;
-    let InitialMembership { own, cluster, members } = if joins(config) { join(config)? } else { new_cluster(config)? };
+    let InitialMembership { own, cluster, members } = initial_membership(config)?;
     // An operator may have emptied only `snap` and the WAL. The old files' quarantine is not the new member's.
     let files = config.repair_files(disk);
     if exists(disk, &files.quarantine_path())? {
@@ -54,6 +54,11 @@ pub(super) fn new_wal(disk: &DynDisk, config: &Config) -> Result<Vec<Member>, Op
     };
     Wal::create_with(disk, &config.wal_dir(), &metadata.encode_to_vec(), config.wal_options)?.close()?;
     Ok(members)
+}
+
+/// Fails if the flags or the running cluster do not allow this member to begin without data.
+pub(super) fn initial_membership(config: &Config) -> Result<InitialMembership, OpenError> {
+    if joins(config) { join(config) } else { new_cluster(config) }
 }
 
 /// Deployers often restart a replaced member with its original flags, which say that the cluster is new. So a member

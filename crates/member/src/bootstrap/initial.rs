@@ -6,6 +6,7 @@ use std::fmt;
 
 use api::{ClusterId, MemberId};
 
+use super::assessment::without_data;
 use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, id};
 
@@ -113,11 +114,11 @@ pub(super) fn initial_members(config: &Config) -> Result<Vec<Member>, OpenError>
 /// Refuses to bootstrap a member that has already run in this cluster: its WAL is elsewhere, or lost.
 pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) -> Result<(), OpenError> {
     let known = existing.members.iter().find(|member| member.id() == own);
-    if known.is_some_and(Member::has_run) {
+    if let Some(known) = known.filter(|known| known.has_run()) {
         return refuse(format!(
             "member {own} has already been bootstrapped: the running cluster knows it, but its data directory is \
-             missing. Put the directory back; or remove the member (etcdctl member remove {own}), add it again \
-             (etcdctl member add), and start it with the printed settings"
+             missing. {}",
+            without_data(known)
         ));
     }
     Ok(())
@@ -222,9 +223,9 @@ fn check_never_started(config: &Config, existing: &ExistingCluster, own: &Member
     refuse(format!(
         "member {id} ({:?}) of the running cluster has been started before, but its data directory is missing: its \
          votes and acknowledged entries are lost, so it cannot rejoin with this ID (in etcd: tocommit is out of range. \
-         Was the raft log corrupted, truncated, or lost?). Put the data directory back; or remove the member (etcdctl \
-         member remove {id}), add it again (etcdctl member add), and start it with the printed settings",
-        own.name
+         Was the raft log corrupted, truncated, or lost?). {}",
+        own.name,
+        without_data(own)
     ))
 }
 

@@ -350,6 +350,9 @@ fn open_database(
         checksums.outlines_from = u64::MAX;
     }
     let (fitting, scan) = assessment::start::examine(config, &file)?;
+    if scan.is_none() {
+        create::initial_membership(config)?;
+    }
     // The clean-stop record covers no other database.
     file.options.settled = false;
     let open = || Database::open(disk, &file.path(), file.options.clone());

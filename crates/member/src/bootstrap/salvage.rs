@@ -68,7 +68,7 @@ fn lossless_plan(found: &Assessment, last: u64) -> Result<Plan, OpenError> {
     }
     // Nothing proves that a lost database began empty, so only an operator may assume that.
     let plan = Plan::select_from(&[found], |base| {
-        base.doubt.is_none() && matches!(base.source, Source::Stored | Source::Previous)
+        base.doubt.is_none() && !base.is_unconfirmed && matches!(base.source, Source::Stored | Source::Previous)
     });
     let is_own = |plan: &Plan| {
         found

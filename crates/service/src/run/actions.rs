@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::RunError;
-use super::backup_check::check_backup;
 use super::open::{pairs, unix_time};
 use super::running::RunningMember;
 use super::waiting::Waiting;
@@ -56,7 +55,7 @@ impl Process {
                 tokio::time::sleep(after).await;
                 Event::Rechecked(self.with_storage(Storage::recheck).await)
             }
-            Action::CheckBackup => Event::Done(check_backup(&self.prepared.config).await),
+            Action::CheckBackup => Event::Done(self.check_backup().await),
             Action::Ask { cluster, is_trial } => Event::Admitted(self.ask(&cluster, is_trial).await),
             Action::AskForPromotion(url) => {
                 let node = &self.running().node;
@@ -134,6 +133,27 @@ impl Process {
             callers: self.waiting.as_ref().map_or_else(Vec::new, Waiting::callers),
             local: self.with_storage(|storage| storage.inspect(unix_time())).await,
         }
+    }
+
+    /// Empty members beside a backup have lost their data, and must not serve an empty cluster in its place.
+    async fn check_backup(&self) -> Result<(), String> {
+        let config = &self.prepared.config;
+        if config.backup_to.is_empty() {
+            return Ok(());
+        }
+        let target = config.backup_target()?.with_history(None);
+        let shown = target.to_string();
+        let listed = tokio::task::spawn_blocking(move || target.dirs())
+            .await
+            .map_err(|error| error.to_string())?;
+        let dirs = listed.map_err(|error| format!("all members are empty, but {shown} cannot be listed: {error}"))?;
+        if dirs.iter().any(|name| backup::HistoryName::parse(name).is_some()) {
+            return Err(format!(
+                "all members are empty, but {shown} holds a backup. Stop them, and run etcdutl snapshot restore {shown} for \
+                 each; or choose another --backup-to for an empty cluster"
+            ));
+        }
+        Ok(())
     }
 
     async fn ask(&self, cluster: &ExistingCluster, is_trial: bool) -> Result<Vec<member::cluster::Member>, String> {

@@ -2,7 +2,6 @@
 
 mod actions;
 mod assemble;
-mod backup_check;
 mod driver;
 mod listeners;
 mod open;

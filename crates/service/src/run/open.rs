@@ -138,6 +138,11 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     let mut member_config = member_config(&prepared, existing);
     if let Some(rivals) = succession_files(&disk, config).before_start(&member_config)? {
         let checked = preflight::check_recovered(&peers, &rivals, leader_timeout(config)).await;
+        if checked.is_err() {
+            succession_files(&disk, config)
+                .record_refused()
+                .map_err(member_config.disk_error())?;
+        }
         checked.map_err(RunError::Peers)?;
     }
     match &entry {

@@ -25,6 +25,8 @@ fn config() -> Config {
     let mut config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
     config.wal_options.segment_bytes = 24 << 10;
     config.snapshot_count = 20;
+    // The file grows to the size of its map, which follows the quota.
+    config.quota_backend_bytes = 256 << 10;
     config
 }
 
@@ -240,6 +242,20 @@ fn startup_salvages_nothing_that_is_in_doubt() {
     state.remove(&config().db_path());
     assert_refused(&state, None, "no intact commit");
     assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
+}
+
+#[test]
+fn an_older_database_is_used_only_if_the_checksums_confirm_it() {
+    let (older, mut state) = older_and_newer();
+    let mut database = older[&config().db_path()].clone();
+    let value = database.windows(8).position(|found| found == b"vvvvvvvv").unwrap();
+    database[value] = b'w';
+    state.insert(config().db_path(), database);
+    for has_checksums in [true, false] {
+        state.retain(|path, _| has_checksums || !path.ends_with("checksums"));
+        assert!(salvage(&disk_with(&state)).is_err());
+        assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
+    }
 }
 
 #[test]

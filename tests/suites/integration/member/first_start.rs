@@ -136,7 +136,7 @@ fn a_started_member_is_not_bootstrapped_again() {
         refused.starts_with("member 62b63c6d19d2cc5f has already been bootstrapped"),
         "{refused}"
     );
-    assert!(refused.contains("etcdctl member remove 62b63c6d19d2cc5f"), "{refused}");
+    assert!(refused.contains("etcdctl member replace 62b63c6d19d2cc5f"), "{refused}");
     // The others may have started before this member's first startup.
     config.existing = Some(running(&[]));
     assert!(open(&SimDisk::new(), &config).is_ok());
@@ -261,7 +261,7 @@ fn an_invalid_join_fails_with_etcds_messages() {
     assert_eq!(learners, "membership: too many learner members in cluster");
     let lost = with(&|_, existing| existing.members[3].name = "m4".into());
     assert!(
-        lost.contains("has been started before") && lost.contains("etcdctl member remove 19aba25cdba0ab17"),
+        lost.contains("has been started before") && lost.contains("etcdctl member replace 19aba25cdba0ab17"),
         "{lost}"
     );
     let mut unreachable = config.clone();

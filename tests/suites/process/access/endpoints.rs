@@ -63,6 +63,8 @@ const ENDPOINTS: &[(&str, &[Port])] = &[
     ("/raft/probing", &[Peer]),
     ("/raft/snapshot", &[Peer]),
     ("/raft/stream/", &[Peer]),
+    // Only a recovered member has it.
+    ("/members/predecessor", &[]),
     // Only longer paths exist under these.
     ("/raft/", &[]),
     ("/v3/", &[]),

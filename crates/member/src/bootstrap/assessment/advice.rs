@@ -6,6 +6,7 @@ use world::DynDisk;
 
 use super::Overview;
 use crate::bootstrap::{Config, OpenError};
+use crate::cluster::Member;
 use crate::repair::{Evidence, Quarantine};
 
 /// Quotes a word for a POSIX shell, if it needs that.
@@ -71,6 +72,17 @@ pub(crate) fn quarantine_advice(config: &Config, running_in: Option<&Quarantine>
     advice
 }
 
+/// For a member that has run, and whose data directory is empty.
+pub(crate) fn without_data(own: &Member) -> String {
+    format!(
+        "Put the directory back if it still exists. Otherwise, if the other members have a quorum, run `etcdctl member \
+         replace {} --peer-urls={}`, and start this member with the settings that it prints. If they have none, stop \
+         them, and use etcdutl recover on their data",
+        own.id(),
+        shell_word(own.peer_urls.join(","))
+    )
+}
+
 impl Overview {
     /// `backup` is the URL of `--backup-to`, without credentials.
     pub fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
@@ -87,11 +99,12 @@ impl Overview {
     fn way_back(&self, disk: &DynDisk, backup: Option<&str>) -> String {
         let recover = self.recover_command(disk, backup);
         if self.is_alone() {
-            return format!("run `{recover}`");
+            return format!("stop this member's service, and run `{recover}`");
         }
         format!(
-            "if the other members have a quorum, run `{}`, and start this member again when that command asks for it. \
-             Otherwise, stop all members, and run `{recover}`, with --compare for each other member's data directory",
+            "stop this member's service, because it must not restart without its files. If the other members have a quorum, \
+             run `{}`, and start this member with the settings that it prints. Otherwise, stop all members, and run \
+             `{recover}`, with --compare for each other member's data directory",
             self.replace_command(disk)
         )
     }
@@ -122,6 +135,8 @@ impl Overview {
             steps.push(format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir)));
         }
         let (name, urls) = (shell_word(&config.name), shell_word(config.peer_urls.join(",")));
-        format!("{} && etcdctl member replace {name} --peer-urls={urls}", steps.join(" && "))
+        let replace = format!("etcdctl member replace {name} --peer-urls={urls}");
+        // The files stay in place unless the cluster can replace this member.
+        format!("{replace} --dry-run && {} && {replace}", steps.join(" && "))
     }
 }

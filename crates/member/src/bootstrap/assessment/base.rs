@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use backend::Options;
-use backend::internal::previous_commit;
+use backend::internal::{confirms, previous_commit};
 use world::DynDisk;
 
 use super::log::EntryId;
@@ -45,6 +45,8 @@ pub struct Base {
     pub members: State,
     /// Why it is not trusted: it differs from its checksums, or its member is quarantined.
     pub doubt: Option<String>,
+    /// It is too old for its WAL, and no checksum shows that the two have one history.
+    pub is_unconfirmed: bool,
 }
 
 impl Base {
@@ -55,6 +57,7 @@ impl Base {
             revision: 1,
             members: State::default(),
             doubt: None,
+            is_unconfirmed: false,
         }
     }
 
@@ -85,6 +88,7 @@ impl Base {
                 revision,
                 members,
                 doubt: backend.damage(),
+                is_unconfirmed: false,
             })
         };
         if matches!(source, Source::Received(_)) {
@@ -106,6 +110,13 @@ impl Base {
             }),
         })
     }
+}
+
+/// Whether the checksum file knows the stored database as an earlier state of this member's. Its IDs do not prove that,
+/// because every cluster with the same flags has the same ones. `None` if the file cannot tell.
+pub(super) fn is_ancestor(disk: &DynDisk, config: &Config) -> Option<bool> {
+    let database = Database::open(disk, &config.db_path(), read_only()).ok()?;
+    confirms(disk, &config.member_dir().join("checksums"), &database.backend.view())
 }
 
 pub(super) fn read_only() -> Options {

@@ -19,11 +19,12 @@ use wal::{snap, v2store};
 use world::DynDisk;
 
 use super::database::{self, Database};
-use super::{Config, OpenError, damage, v2, wal_scan};
+use super::{Config, OpenError, damage, lineage, v2, wal_scan};
 use crate::cluster::State;
+use crate::repair::Evidence;
 
-pub(crate) use advice::quarantine_advice;
 pub use advice::{accept_command, shell_word, unused_path};
+pub(crate) use advice::{quarantine_advice, without_data};
 pub use base::{Base, Source};
 pub use log::{Digest, EntryId, Log, Run};
 pub use plan::{Leg, Plan};
@@ -40,6 +41,8 @@ pub struct Overview {
     has_recent_members: bool,
     /// The highest index that any file shows to have been committed.
     pub committed: u64,
+    /// Its member has stopped for a recovered cluster, which may have later writes.
+    pub is_superseded: bool,
 }
 
 impl Overview {
@@ -64,6 +67,9 @@ impl Overview {
             log,
             members,
             has_recent_members,
+            is_superseded: lineage::Files::new(disk, &config.member_dir())
+                .is_superseded()
+                .map_err(config.disk_error())?,
         })
     }
 
@@ -114,7 +120,7 @@ impl Assessment {
     /// The member is running, its data is of an unsupported version, or as for [`Overview::read`].
     pub fn read(disk: &DynDisk, config: &Config) -> Result<Assessment, OpenError> {
         let overview = Overview::read(disk, config)?;
-        let database = Base::read(disk, config, Source::Stored)?;
+        let mut database = Base::read(disk, config, Source::Stored)?;
         let mut substitutes = Vec::new();
         if !database.as_ref().is_ok_and(|stored| stored.doubt.is_none()) {
             substitutes.extend(Base::read(disk, config, Source::Previous)?);
@@ -128,6 +134,15 @@ impl Assessment {
         let mut file = database::file(disk, config);
         file.options = base::read_only();
         let started = damage::check_wal_is_trusted(disk, config).and_then(|_| start::examine(config, &file));
+        if let (Ok(stored), Err(OpenError::Lost(Evidence::Database, _))) = (&mut database, &started) {
+            match base::is_ancestor(disk, config) {
+                Some(true) => {}
+                Some(false) => stored.doubt = Some("it differs from this member's checksums".to_owned()),
+                None => stored.is_unconfirmed = true,
+            }
+            // Its previous commit is even older, and has not been compared.
+            substitutes.retain(|base| base.source != Source::Previous);
+        }
         let refusal = match started {
             Ok((start::Fitting::Stored(_), _)) => database.as_ref().err().cloned(),
             Ok(_) => None,
@@ -144,6 +159,7 @@ impl Assessment {
     /// Whether its member starts on it, with every write that it has acknowledged.
     pub fn is_intact(&self) -> bool {
         let is_doubted = self.database.as_ref().is_ok_and(|stored| stored.doubt.is_some());
-        self.overview.log.exists && self.refusal.is_none() && !is_doubted && !self.overview.has_lost_entries()
+        let starts = self.overview.log.exists && self.refusal.is_none() && !self.overview.is_superseded;
+        starts && !is_doubted && !self.overview.has_lost_entries()
     }
 }

@@ -116,11 +116,11 @@ impl Plan {
         })
     }
 
-    /// The membership as of the last entry.
-    pub fn members(&self) -> State {
+    /// The membership as of an index between the base and the last entry.
+    pub fn members(&self, index: u64) -> State {
         let mut state = self.base.members.clone();
         for leg in &self.legs {
-            leg.run.update(&mut state, leg.after, leg.until);
+            leg.run.update(&mut state, leg.after, leg.until.min(index));
         }
         state
     }
@@ -212,16 +212,21 @@ fn changed(path: &Path) -> Result<(), OpenError> {
     refuse(format!("{} has changed since it was examined", path.display()))
 }
 
-/// Ranks the bases for a run of `owner`: any database before the empty one, and a member's own before another's.
+/// Ranks the bases for a run of `owner`: a confirmed database before the empty one, and a member's own before another's.
 fn preference(owner: &Config, (base_owner, base): (&Config, &Base)) -> impl Ord + use<> {
-    (base.source != Source::Empty, owner.data_dir == base_owner.data_dir, base.last.index)
+    (
+        !base.is_unconfirmed,
+        base.source != Source::Empty,
+        owner.data_dir == base_owner.data_dir,
+        base.last.index,
+    )
 }
 
 fn continues_base(run: &Run, base: &Base) -> bool {
     let EntryId { term, index } = base.last;
     match run.term(index) {
-        // A database from before etcd 3.5 has no term.
-        Some(found) => found == term || term == 0 || index <= run.committed,
+        // A database from etcd can have no term, or an outdated one.
+        Some(found) => found == term || term == 0 || (term < found && index <= run.committed),
         // The record of a restore follows the first term's entries, so only an unbroken run past them rules it out.
         None if index == 0 => run.start == 0 && run.last().term > FIRST_TERM.0,
         None => run.start == index && run.term(index + 1) >= Some(term),

@@ -140,7 +140,9 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
     let members = database.map_or_else(State::default, |database| database.state.clone());
     let members = replay::check(config, log, applied, members, member)?;
     // The only voter commits an entry after its own sync. So a commit beyond the hole proves that it is no torn write.
-    if log.is_torn && members.conf_state().voters == [member.0] {
+    // etcd 3.5 writes the entry and its commit together.
+    let commits_later = members.version.is_some_and(|version| (version.major, version.minor) > (3, 5));
+    if log.is_torn && commits_later && members.conf_state().voters == [member.0] {
         let committed = Log::read(disk, &config.wal_dir())?.committed_by_leader;
         require(committed, "records after a damaged one commit".to_owned())?;
     }

@@ -8,12 +8,15 @@ use serde::{Deserialize, Serialize};
 use world::{DynDisk, OpenMode};
 
 use super::{Lineage, Predecessor, Rivals, VERSION};
+use crate::bootstrap::assessment::shell_word;
 use crate::bootstrap::{Config, OpenError};
 use crate::removal::Address;
 
 const LINEAGE: &str = "predecessor";
 /// The lineage has this name until the member's first start. A rename needs no room on the disk.
 const UNSTARTED: &str = "predecessor.new";
+/// Exists once a first start has found a leader in the old cluster. In version 1, it is empty.
+const REFUSED: &str = "predecessor.refused";
 const SUPERSEDED: &str = "superseded";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -56,7 +59,7 @@ impl Files {
             self.disk.exists(&config.db_path()).map_err(failed)? || wal::exists(&self.disk, &config.wal_dir())?;
         if !has_data {
             // The same flags give a new member the IDs of the one that these files describe.
-            for name in [SUPERSEDED, UNSTARTED, LINEAGE] {
+            for name in [REFUSED, SUPERSEDED, UNSTARTED, LINEAGE] {
                 self.remove(name).map_err(failed)?;
             }
             return Ok(None);
@@ -66,6 +69,13 @@ impl Files {
         }
         if !is_unstarted || config.others_given_up {
             return Ok(None);
+        }
+        if exists(REFUSED)? {
+            return Err(OpenError::Refused(format!(
+                "this data directory is the result of etcdutl recover, and an earlier start found that the old cluster \
+                 still has a leader. If that cluster is now down for good, run `{}`, and start again",
+                self.removal_command(REFUSED)
+            )));
         }
         let lineage = self.lineage().map_err(|error| {
             OpenError::Refused(format!(
@@ -89,8 +99,19 @@ impl Files {
     pub fn mark_started(&self) -> io::Result<()> {
         if self.disk.exists(&self.member_dir.join(UNSTARTED))? {
             self.rename(UNSTARTED, LINEAGE)?;
+            self.remove(REFUSED)?;
         }
         Ok(())
+    }
+
+    /// Call it if the rivals have a leader. A supervisor would otherwise retry until they have none for a moment, and
+    /// this member would then stop them.
+    pub fn record_refused(&self) -> io::Result<()> {
+        self.write(REFUSED, &[])
+    }
+
+    pub(crate) fn is_superseded(&self) -> io::Result<bool> {
+        self.disk.exists(&self.member_dir.join(SUPERSEDED))
     }
 
     /// An invalid file is an error too.
@@ -145,7 +166,8 @@ impl Files {
         format!(
             "Its data is unchanged, and may hold writes that the recovered cluster lacks. To join that cluster, move its \
              data and WAL directories aside, and add it again (etcdctl member add). Only if the recovery was a mistake: \
-             save a snapshot of the recovered cluster, stop all its members, run `{}`, and start this member",
+             save a snapshot of the recovered cluster, stop all its members, move their data directories aside, run `{}`, \
+             and start this member",
             self.removal_command(SUPERSEDED)
         )
     }
@@ -164,7 +186,7 @@ impl Files {
 
     fn removal_command(&self, name: &str) -> String {
         let path = self.member_dir.join(name);
-        format!("rm -f -- '{}'", path.to_string_lossy().replace('\'', "'\\''"))
+        format!("rm -f -- {}", shell_word(path.display()))
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {

@@ -70,7 +70,7 @@ pub struct Lineage {
     cluster: u64,
     member: u64,
     /// The latest comes first. The members of an earlier one can still return.
-    pub(crate) predecessors: Vec<Predecessor>,
+    pub predecessors: Vec<Predecessor>,
 }
 
 impl Lineage {

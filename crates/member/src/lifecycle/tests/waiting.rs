@@ -50,7 +50,13 @@ fn the_only_member_waits_for_no_peer() {
             is_alone: true,
             ..damage(has_wal)
         };
-        assert_eq!(starting().feed(LATER, Event::StartFailed(Some(alone))), Action::Exit(End::Failed));
+        let mut lifecycle = starting();
+        let mut action = lifecycle.feed(LATER, Event::StartFailed(Some(alone)));
+        if has_wal {
+            assert_eq!(action, Action::Store(Task::Salvage));
+            action = lifecycle.feed(LATER, Event::Salvaged(Err("no commit is intact".to_owned())));
+        }
+        assert_eq!(action, Action::Exit(End::Failed));
     }
 }
 
