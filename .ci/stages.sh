@@ -265,6 +265,13 @@ stage_golden() {
 stage backup default test "backups to mocks of object stores and credential services" "binaries go-tools" "offline" "python3 openssl"
 stage_backup() { timeout 600 tests/suites/backup/mocks "$bin"; }
 
+stage advice default test "damaged clusters serve again after the commands that they print" "binaries" "root mount netns" "python3 ip"
+stage_advice() {
+  local states=40
+  [[ $tier != release ]] || states=500
+  tests/suites/advice/run "$bin" --seed 1 --states "$states"
+}
+
 stage packages default test "the archive, the image, the Debian package and their checksums" "binaries" "debian root" "$rust python3"
 stage_packages() {
   if [[ $tier == release ]]; then

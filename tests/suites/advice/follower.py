@@ -1,0 +1,255 @@
+"""An operator who starts and stops members, and otherwise runs only the commands that the binaries print.
+
+The operator knows the members' flags and directories, which hosts and disks are gone, and whether the cluster serves.
+"""
+
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import textwrap
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import printed
+from files import Tree, differences
+from hosts import Cluster, Host, wait_for
+
+MAX_COMMANDS = 3
+
+
+class DeadEnd(Exception):
+    """The advice does not lead to a member that serves."""
+
+
+@dataclass
+class Story:
+    transcript: list[str] = field(default_factory=list)
+    violations: list[str] = field(default_factory=list)
+    served: dict[str, dict[bytes, bytes]] = field(default_factory=dict)  # by member
+    commands: int = 0  # until the cluster served
+    is_recovered: bool = False
+    has_accepted_damage: bool = False
+    is_loss_reported: bool = False
+    is_no_data_reported: bool = False
+
+
+def _advice(host: Host, containing: str = "") -> str | None:
+    return next((command for command in printed.logged_commands(host.log()) if containing in command), None)
+
+
+class Operator:
+    def __init__(self, binaries: Path, cluster: Cluster, hosts: list[Host], timeout: float) -> None:
+        """`hosts` are those that still exist."""
+        self.story = Story()
+        self._binaries, self._cluster, self._hosts, self._timeout = binaries, cluster, hosts, timeout
+        self._with_data = [host for host in hosts if host.files()]
+        self._files_at_start: dict[Host, Tree] = {}
+        self._path = cluster.root / "bin"
+        self._path.mkdir()
+        for tool in printed.TOOLS:
+            (self._path / tool).symlink_to(binaries / tool)
+        for utility in printed.UTILITIES:
+            (self._path / utility).symlink_to(str(shutil.which(utility)))
+
+    def restore_service(self) -> None:
+        """Returns once the cluster serves, or a tool has said that no data is left."""
+        hosts = self._hosts
+        while not self._start_cluster(hosts):
+            self._stop(hosts)
+            hosts = self._follow_cluster_advice(hosts)
+            if self.story.is_no_data_reported:
+                return
+
+    def bring_back_members(self) -> None:
+        """Makes every member serve, given that the cluster does."""
+        pending = [host for host in self._hosts if host.name not in self.story.served]
+        commands = dict.fromkeys(pending, 0)
+
+        def needs_operator() -> bool:
+            pending[:] = [host for host in pending if not self._serves(host)]
+            return not pending or not all(host.is_running() for host in pending)
+
+        while True:
+            # A member that runs may still repair or replace itself.
+            wait_for(needs_operator, self._timeout)
+            if not pending:
+                return
+            host = min(pending, key=lambda host: (host.is_running(), commands[host]))
+            self._stop([host])
+            command = _advice(host, "etcdctl member")
+            if not command:
+                raise DeadEnd(f"{host.name} does not return to the serving cluster, and prints no command for that")
+            commands[host] += 1
+            if commands[host] > MAX_COMMANDS:
+                raise DeadEnd(f"{host.name} has not returned after {MAX_COMMANDS} commands")
+            self._run(command, joining=host)
+            if host not in self._files_at_start:
+                self._start(host)
+
+    def read_other_members(self, seconds: float) -> None:
+        """The first member to serve may be the only one with correct data. The others need not serve."""
+
+        def is_done(host: Host) -> bool:
+            if host.name in self.story.served or not (host.is_running() and host.has_opened_data()):
+                return True
+            return self._serves(host)
+
+        wait_for(lambda: not [host for host in self._files_at_start if not is_done(host)], seconds)
+
+    def finish(self) -> None:
+        for host in list(self._files_at_start):
+            # A member that is killed in the middle of a startup has not refused it.
+            has_exited = not host.is_running()
+            host.kill()
+            self._review(host, has_refused=has_exited)
+
+    def _start(self, host: Host) -> None:
+        self.story.transcript.append(f"start {host.name}")
+        self._files_at_start[host] = host.files()
+        host.start(self._binaries)
+
+    def _stop(self, hosts: list[Host]) -> None:
+        for host in hosts:
+            host.terminate()
+        if not wait_for(lambda: not any(host.is_running() for host in hosts), self._timeout):
+            raise DeadEnd("a member ignores SIGTERM")
+        for host in hosts:
+            self._review(host, has_refused=True)
+
+    def _review(self, host: Host, *, has_refused: bool) -> None:
+        """Records a process that has ended."""
+        assert host.process
+        before, status = self._files_at_start.pop(host), host.process.returncode
+        self.story.transcript += [f"{host.name} logged: {line}" for line in printed.complaints(host.log())]
+        if status < 0 and -status not in (signal.SIGTERM, signal.SIGKILL):
+            self.story.violations.append(f"crash: {host.name} ended with signal {-status}")
+        if has_refused and not host.has_opened_data() and (changes := differences(before, host.files())):
+            self.story.violations.append(f"refusal changed files: the start of {host.name} {', '.join(changes)}")
+
+    def _serves(self, host: Host) -> bool:
+        keys = host.served_keys()
+        if keys is not None:
+            self.story.served[host.name] = keys
+            self.story.transcript.append(f"{host.name} serves {len(keys)} keys")
+        return keys is not None
+
+    def _start_cluster(self, hosts: list[Host]) -> bool:
+        def is_decided() -> bool:
+            # In this order, a member that becomes ready in between gets its chance to serve.
+            is_stuck = self._is_stuck(hosts)
+            serving = [host for host in hosts if self._serves(host)]
+            return bool(serving) or is_stuck
+
+        for host in hosts:
+            self._start(host)
+        if not wait_for(is_decided, self._timeout):
+            self.story.transcript.append(f"no member serves after {self._timeout} s")
+        return bool(self.story.served)
+
+    def _is_stuck(self, hosts: list[Host]) -> bool:
+        """Whether waiting cannot help: all members have finished starting, and too few vote, or all ask for help."""
+        running = [host for host in hosts if host.is_running()]
+        opened = [host for host in running if host.has_opened_data()]
+        for host in running:
+            is_waiting = _advice(host) if host in self._with_data else "waiting to join" in host.log()
+            if host not in opened and not is_waiting:
+                return False
+        if self.story.is_recovered:
+            return all(_advice(host) and (host.is_ready() or host not in opened) for host in running)
+        voters = [host for host in opened if host in self._with_data]
+        return len(voters) < self._cluster.topology.quorum or all(_advice(host) and host.is_ready() for host in voters)
+
+    def _follow_cluster_advice(self, hosts: list[Host]) -> list[Host]:
+        """Returns the members to start next."""
+        acceptance = next(filter(None, (_advice(host, "rm -f ") for host in hosts)), None)
+        if recovery := self._recovery_command(hosts):
+            try:
+                return self._recover(*recovery)
+            except DeadEnd:
+                if not acceptance:
+                    raise
+        if not acceptance:
+            raise DeadEnd("the cluster does not serve, and no member prints a command for that")
+        self._run_counted(acceptance)
+        return hosts
+
+    def _recovery_command(self, hosts: list[Host]) -> tuple[Host, str] | None:
+        for host in sorted(hosts, key=lambda host: host not in self._with_data):
+            if command := _advice(host, "etcdutl recover "):
+                return host, command
+        if len(self._with_data) >= self._cluster.topology.quorum:
+            return None
+        # Members cannot know that the others are gone for good. This is the command of docs/operating/recover.md.
+        host = (self._with_data or self._cluster.hosts)[0]
+        flags = {"data-dir": host.data_dir, "wal-dir": host.wal_dir, "name": host.name, "backup": host.flags.get("backup-to")}
+        return host, shlex.join(["etcdutl", "recover", *(f"--{name}={value}" for name, value in flags.items() if value)])
+
+    def _recover(self, host: Host, command: str) -> list[Host]:
+        for other in self._with_data:
+            if other is not host and not self.story.is_recovered:
+                command += f" --compare={shlex.quote(str(other.data_dir))}"
+                command += f" --compare-wal-dir={shlex.quote(str(other.wal_dir))}" if other.wal_dir else ""
+        while True:
+            has_succeeded, output = self._run_counted(command)
+            if has_succeeded and "etcdutl recover" not in command:
+                if "mv " not in command and "snapshot restore" not in command:
+                    return self._hosts
+                self.story.is_recovered = True
+                return [host]
+            if block := printed.next_block(output):
+                command = block
+            elif "nothing is lost" in output:
+                return self._hosts
+            elif "no data is left" in output.lower():
+                self.story.is_no_data_reported = True
+                return []
+            else:
+                raise DeadEnd(f"{' '.join(command.split()[:2])} prints no next command")
+
+    def _run_counted(self, command: str) -> tuple[bool, str]:
+        """Runs a command while all members are stopped, and checks what it does to their files."""
+        if self.story.commands == MAX_COMMANDS:
+            raise DeadEnd(f"the cluster does not serve after {MAX_COMMANDS} commands")
+        self.story.commands += 1
+        before = {host: host.files() for host in self._cluster.hosts}
+        has_succeeded, output = self._run(command)
+        self.story.is_loss_reported |= "Possible data loss" in output
+        self.story.has_accepted_damage |= "rm -f " in command and "checksums" in command
+        for host, files in before.items():
+            after = host.files()
+            if not has_succeeded and (changes := differences(files, after)):
+                self.story.violations.append(f"refusal changed files: on {host.name}, a command {', '.join(changes)}")
+            for name, file in files.items():
+                if name.endswith(("/db", ".wal", ".snap")) and file not in after.values():
+                    self.story.violations.append(f"original not kept: a command destroyed {host.name}/{name}")
+        return has_succeeded, output
+
+    def _run(self, command: str, joining: Host | None = None) -> tuple[bool, str]:
+        """Starts `joining` as soon as the command prints its settings, because `member replace` then waits for it."""
+        self.story.transcript.append(f"$ {command.strip()}")
+        env = {"PATH": str(self._path), "ETCDCTL_ENDPOINTS": ",".join(host.client_url for host in self._cluster.hosts)}
+        output = self._cluster.root / "output"
+        with output.open("wb") as out:
+            arguments, root = ["/bin/sh", "-ec", command], self._cluster.root
+            shell = subprocess.Popen(arguments, cwd=root, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, process_group=0)
+
+        def is_over() -> bool:
+            has_exited = shell.poll() is not None
+            if joining and "initial-cluster-state" in (settings := printed.settings(output.read_text())):
+                if joining not in self._files_at_start:
+                    joining.flags.update(settings)
+                    self._start(joining)
+                return has_exited or not joining.is_running()
+            return has_exited
+
+        wait_for(is_over, self._timeout)
+        self.story.transcript.append(textwrap.indent(output.read_text().rstrip(), "| "))
+        if shell.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+            shell.wait()
+            raise DeadEnd("a command does not finish")
+        return shell.returncode == 0, output.read_text()
