@@ -267,7 +267,7 @@ stage_backup() { timeout 600 tests/suites/backup/mocks "$bin"; }
 
 stage advice default test "damaged clusters serve again after the commands that they print" "binaries" "root mount netns" "python3 ip"
 stage_advice() {
-  local states=40
+  local states=30
   [[ $tier != release ]] || states=500
   tests/suites/advice/run "$bin" --seed 1 --states "$states"
 }

@@ -74,7 +74,8 @@ class Operator:
 
         while True:
             # A member that runs may still repair or replace itself.
-            wait_for(needs_operator, self._timeout)
+            if not wait_for(needs_operator, self._timeout):
+                self._note_timeout(pending)
             if not pending:
                 return
             host = min(pending, key=lambda host: (host.is_running(), commands[host]))
@@ -124,10 +125,17 @@ class Operator:
         assert host.process
         before, status = self._files_at_start.pop(host), host.process.returncode
         self.story.transcript += [f"{host.name} logged: {line}" for line in printed.complaints(host.log())]
+        if status > 0:
+            self.story.transcript.append(f"{host.name} exited with status {status}")
         if status < 0 and -status not in (signal.SIGTERM, signal.SIGKILL):
             self.story.violations.append(f"crash: {host.name} ended with signal {-status}")
         if has_refused and not host.has_opened_data() and (changes := differences(before, host.files())):
             self.story.violations.append(f"refusal changed files: the start of {host.name} {', '.join(changes)}")
+
+    def _note_timeout(self, hosts: list[Host]) -> None:
+        for host in filter(Host.is_running, hosts):
+            last_line = host.log().rpartition("\n")[2]
+            self.story.transcript.append(f"{host.name} does not serve after {self._timeout} s; its log ends with {last_line}")
 
     def _serves(self, host: Host) -> bool:
         keys = host.served_keys()
@@ -146,7 +154,7 @@ class Operator:
         for host in hosts:
             self._start(host)
         if not wait_for(is_decided, self._timeout):
-            self.story.transcript.append(f"no member serves after {self._timeout} s")
+            self._note_timeout(hosts)
         return bool(self.story.served)
 
     def _is_stuck(self, hosts: list[Host]) -> bool:

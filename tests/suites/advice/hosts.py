@@ -143,6 +143,8 @@ class Cluster:
         initial = ",".join(f"{host.name}={host.peer_url}" for host in self.hosts)
         for host in self.hosts:
             host.flags |= {"initial-cluster": initial, "heartbeat-interval": 100, "election-timeout": 500}
+            # Dozens of members share a disk, where a sync can outlast an election. No power fails in this test.
+            host.flags["unsafe-no-fsync"] = "true"
             if topology.auto_join:
                 host.flags |= {"auto-join": "true", "auto-join-insecure": "true"}
             if topology.backup:

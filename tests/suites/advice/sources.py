@@ -18,6 +18,8 @@ MOMENTS = (9, 42, 75, 104, 117)
 TIMEOUT = 120
 FLAGS = {
     "snapshot-count": 33,
+    # Only then does a member record a clean stop.
+    "unsafe-no-fsync": "false",
     # Commits follow the number of writes instead of the clock, so the database lags its WAL on every machine.
     "backend-batch-interval": "1h",
     "backend-batch-limit": 10,
