@@ -439,10 +439,13 @@ async fn the_offline_tools_do_not_hide_damage() {
         output_dir: None,
         bump_revision: 1,
     };
-    // With it, a recovery would not need the database.
-    fs::remove_dir_all(data.join("member/wal")).unwrap();
+    // With its WAL, a recovery would not need the database.
+    let without_wal = etcdutl::recover::Options {
+        wal_dir: Some(dir.path().to_owned()),
+        ..Default::default()
+    };
     let failures = || {
-        let recovered = etcdutl::recover::recover(&disk, &recover, log::nowhere).map(drop);
+        let recovered = etcdutl::recover::recover_with(&disk, &recover, &without_wal, log::nowhere).map(drop);
         let migrated = etcdutl::migrate::migrate(&disk, data, "3.6", true, log::nowhere);
         let results = [recovered, migrated, etcdutl::defrag::defrag(&disk, data, log::nowhere)];
         results.map(|result| format!("{result:?}").contains("does not match its checksum"))
