@@ -89,11 +89,11 @@ impl Choice {
         ids.dedup();
         let is_covered =
             |found: &&Overview| found.log.has_end && !found.has_lost_entries() && found.log.last <= plan.last;
-        let covered: Vec<MemberId> = voters
-            .map(|found| &found.overview)
-            .filter(is_covered)
-            .filter_map(Overview::member)
-            .collect();
+        let covered = voters.map(|found| &found.overview).filter(is_covered);
+        // A quorum cannot lack a committed entry. If it does, those WALs are not the ones that acknowledged the writes.
+        let lacking = covered.clone().filter(|found| found.log.last.index < committed).count();
+        let is_contradicted = lacking >= quorum(&state);
+        let covered = covered.filter(|_| !is_contradicted).filter_map(Overview::member).collect();
         Choice {
             covered,
             is_superseded: found.iter().any(|found| found.overview.is_superseded),
@@ -104,6 +104,15 @@ impl Choice {
             state,
             settled,
         }
+    }
+
+    /// Includes the members whose removal is not known to be committed, because they may still run.
+    pub fn all_members(&self) -> State {
+        let mut state = self.state.clone();
+        for (id, member) in &self.settled.members {
+            state.members.entry(*id).or_insert_with(|| member.clone());
+        }
+        state
     }
 
     pub fn voters(&self) -> usize {

@@ -22,6 +22,18 @@ pub fn find(found: &[&Assessment], choice: &Choice) -> Option<String> {
             ));
         }
     }
+    // Revisions grow with the index. A restore with the old IDs keeps the revision, and resets the index.
+    let bases = found.iter().filter_map(|found| Some((*found, found.database.as_ref().ok()?)));
+    let bases = bases.filter(|(_, base)| base.doubt.is_none());
+    for (first, second) in bases.clone().flat_map(|first| bases.clone().map(move |second| (first, second))) {
+        if first.1.last.index > second.1.last.index && first.1.revision < second.1.revision {
+            return Some(format!(
+                "{} has a higher Raft index than {}, but a lower revision",
+                dir(first.0),
+                dir(second.0)
+            ));
+        }
+    }
     // A committed entry is in the WAL of a quorum. So no quorum can lack it, unless damage explains that.
     let intact = found
         .iter()

@@ -97,7 +97,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let ours = same_cluster(&survivors);
     let choice = Plan::select(&ours).map(|plan| Choice::new(plan, &ours));
     let plan = choice.as_ref().map(|choice| &choice.plan);
-    let state = choice.as_ref().map_or_else(|| latest_members(&ours), |choice| choice.state.clone());
+    let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
     let report = report::directories(&survivors, &ours, &state);
     let cluster = ours
         .iter()
@@ -114,9 +114,10 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             return Err(refusals::intact_quorum(choice, &ours, &report));
         }
     }
+    let former = survivors[0].overview.former_member();
     let own = match &options.name {
-        Some(name) => state.members.values().find(|member| member.name == *name),
-        None => recovered_member(&ours, plan, &state),
+        Some(name) => state.members.values().chain(&former).find(|member| member.name == *name),
+        None => recovered_member(&ours, plan, &state, former.as_ref()),
     };
     let output = output_dir(disk, request)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
@@ -155,7 +156,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     };
     let outcome = if options.is_dry_run {
         format!(
-            "Dry run: {} would hold a new one-member cluster: {}",
+            "Dry run: {} would hold a new one-member cluster: {}. The steps below apply only after a real run",
             output.display(),
             display_name(own)
         )
@@ -248,14 +249,18 @@ fn build(
 
 /// The member that becomes the new cluster: the owner of `--data-dir` if that is known, else the owner of the chosen
 /// database, else the first member.
-fn recovered_member<'a>(found: &[&Assessment], plan: Option<&'a Plan>, state: &'a State) -> Option<&'a Member> {
+fn recovered_member<'a>(
+    found: &[&Assessment],
+    plan: Option<&'a Plan>,
+    state: &'a State,
+    former: Option<&'a Member>,
+) -> Option<&'a Member> {
     // A member that the WAL removes is still listed in the database.
     let known = |id: MemberId| state.members.get(&id.0).or_else(|| plan?.base.members.members.get(&id.0));
     let has_base =
         |found: &&&Assessment| plan.is_some_and(|plan| plan.owner.data_dir == found.overview.config.data_dir);
-    let mut owners = found.first().into_iter().chain(found.iter().find(has_base));
-    owners
-        .find_map(|found| known(found.overview.member()?))
+    let own = former.map(|former| known(former.id()).unwrap_or(former));
+    own.or_else(|| known(found.iter().find(has_base)?.overview.member()?))
         .or_else(|| state.members.values().next())
 }
 

@@ -60,7 +60,8 @@ fn alone(config: &Config, request: &Recover, options: &Options) -> String {
 
 pub fn recovered_before(successor: &Config, request: &Recover, options: &Options, report: &str) -> Failure {
     Failure::new(format!("{} was already recovered from this cluster", successor.data_dir.display())).advise(format!(
-        "{report}Only it has the writes since that recovery. To give them up, leave it out. To keep them, run:{}",
+        "{report}Only it has the writes since that recovery. To give them up, leave it out. To keep them, start its \
+         cluster; if that has no quorum either, run:{}",
         alone(successor, request, options)
     ))
 }
@@ -70,7 +71,8 @@ pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options:
     plans.sort_by_key(|plan| Reverse(plan.last.index));
     Failure::new(format!("the directories hold different histories: {reason}")).advise(format!(
         "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
-         directory, then recover from the one whose revision shows the data that you want. The longest history is first:{}",
+         directory, then recover from the one whose revision shows the data that you want. They are sorted by Raft index, \
+         the highest first:{}",
         plans.iter().map(|plan| alone(&plan.owner, request, options)).collect::<String>()
     ))
 }
@@ -127,6 +129,8 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
 pub fn nothing_left(report: &str, backup: &str) -> Failure {
     Failure::new("no intact database was found").advise(format!(
         "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
-         with --compare or --wal-dir, or restore the last snapshot or backup: etcdutl snapshot restore"
+         with --compare or --wal-dir, or restore the last snapshot or backup: etcdutl snapshot restore. \
+         Without one, bbolt surgery on a copy may save a part of a corrupt database. To begin again without data, move the \
+         data and WAL directories aside"
     ))
 }

@@ -26,7 +26,7 @@ pub fn directories(found: &[Assessment], ours: &[&Assessment], state: &State) ->
             },
         };
         let database = match &found.database {
-            Ok(Base { doubt: Some(damage), .. }) => format!("not usable: it is damaged: {damage}"),
+            Ok(Base { doubt: Some(damage), .. }) => format!("not usable: {damage}"),
             Ok(base) => format!("intact, up to Raft index {}, revision {}", base.last.index, base.revision),
             Err(problem) => format!("not usable: {problem}"),
         };

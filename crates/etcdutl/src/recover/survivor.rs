@@ -22,7 +22,7 @@ pub fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<V
             "give one --compare-wal-dir for each --compare, in the same order",
         ));
     }
-    let exists = |path: &Path| disk.exists(path).unwrap_or(true);
+    let exists = |path: &Path| disk.exists(path).unwrap_or(false);
     let named = [&request.data_dir].into_iter().chain(&options.wal_dir).chain(wal_dirs);
     let missing: Vec<String> = named.filter(|dir| !exists(dir)).map(|dir| shell_word(dir.display())).collect();
     if let Some(dir) = missing.first() {

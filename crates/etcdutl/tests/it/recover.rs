@@ -1,5 +1,7 @@
 //! `recover` after a loss of quorum: which directory it selects, what the result holds, and what it reports.
 
+mod histories;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -123,9 +125,15 @@ impl Cluster {
         let id = self.id_of(member);
         let mut member = self.members(owner).into_iter().find(|member| member.id == id).unwrap();
         change(&mut member);
+        self.change_database(owner, |batch| {
+            batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json())
+        });
+    }
+
+    fn change_database(&self, owner: u64, change: impl FnOnce(&mut Batch)) {
         let (backend, mut committer) = Backend::open(&disk(), &self.database(owner), Options::default()).unwrap();
         let mut batch = Batch::new();
-        batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json());
+        change(&mut batch);
         backend.append(batch);
         committer.commit().unwrap();
     }
@@ -330,7 +338,7 @@ fn a_rolled_back_quorum_does_not_outweigh_a_longer_wal() {
     let cluster = Cluster::new(3, "a");
     cluster.put(0, 4);
     fs::remove_file(cluster.database(0)).unwrap();
-    cluster.recover(&[0, 1, 2]).unwrap();
+    assert_contains(&cluster.recover(&[0, 1, 2]).unwrap(), &["Possible data loss"]);
     assert_eq!(cluster.recovered_keys(), 4);
 }
 
@@ -405,16 +413,6 @@ fn recovers_from_a_removed_member() {
 }
 
 #[test]
-fn an_uncommitted_removal_does_not_shrink_the_quorum() {
-    for (voters, expected) in [(3, "that reached only m1, m2."), (2, "new one-member cluster")] {
-        let cluster = Cluster::new(voters, "a");
-        let remove = MemberChange::Remove(cluster.id_of(1)).to_entry(99);
-        cluster.append_with_commit(0, &[(EntryType::EntryConfChange, remove)], 0);
-        assert_contains(&cluster.recover(&[0]).unwrap(), &[expected]);
-    }
-}
-
-#[test]
 fn running_member_is_refused() {
     let cluster = Cluster::new(3, "a");
     let locked = Backend::open(&disk(), &cluster.database(0), Options::default()).unwrap();
@@ -422,20 +420,6 @@ fn running_member_is_refused() {
     // Its database must not count as damaged, so that another member's is used.
     assert_refused(cluster.recover(&[1, 0]), &["is in use by"]);
     drop(locked);
-}
-
-#[test]
-fn divergent_histories_are_refused() {
-    let cluster = Cluster::new(3, "a");
-    cluster.put(0, 7);
-    let expected = [
-        "different histories",
-        "a quorum of the other directories lacks",
-        "etcdutl recover --data-dir=",
-    ];
-    assert_refused(cluster.recover(&[0, 1, 2]), &expected);
-    cluster.append(1, &[(EntryType::EntryNormal, Bytes::new())]);
-    assert_refused(cluster.recover(&[0, 1]), &["different entries at Raft index 4"]);
 }
 
 fn recover_with_options(

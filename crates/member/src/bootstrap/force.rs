@@ -22,7 +22,7 @@ use super::{Config, Note, OpenError, ids_of, replay};
 use crate::cluster::{Member, MemberChange, State};
 
 /// The peer URL that etcd gives a member that is missing from its own membership. `etcdctl member update` corrects it.
-const PLACEHOLDER_URL: &str = "http://localhost:2380";
+pub(super) const PLACEHOLDER_URL: &str = "http://localhost:2380";
 
 /// How many of the WAL's entries stay, and the membership after them.
 pub(super) struct Kept {

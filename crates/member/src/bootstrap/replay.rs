@@ -73,7 +73,8 @@ fn check_not_removed(members: &State, member: MemberId) -> Result<(), OpenError>
     if members.removed.contains(&member.0) {
         return Err(OpenError::Removed(format!(
             "member {member} has been permanently removed from the cluster, and member IDs are never reused. To \
-             rejoin, add it again (etcdctl member add) and start it with an empty data directory"
+             rejoin, add it again (etcdctl member add) and start it with an empty data directory. If this is the \
+             last copy of the data, keep it, and use etcdutl recover"
         )));
     }
     Ok(())

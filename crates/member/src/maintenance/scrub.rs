@@ -77,7 +77,7 @@ impl Scrub {
         };
         match std::mem::replace(&mut self.phase, Phase::Start) {
             Phase::Start => {
-                self.check_files_exist()?;
+                self.check_files_exist(member)?;
                 let tail = Tail::new(&self.disk, &self.wal_dir, member.progress.recorded_snapshot() + 1);
                 Ok(Phase::Wal { tail, last: applied.0 })
             }
@@ -110,12 +110,14 @@ impl Scrub {
     }
 
     /// A member keeps running on deleted files, but could not restart.
-    fn check_files_exist(&self) -> Result<(), Progress> {
+    fn check_files_exist(&self, member: &Handles) -> Result<(), Progress> {
         let unreadable = |error: &dyn ToString| Progress::Unreadable(error.to_string());
         if !wal::exists(&self.disk, &self.wal_dir).map_err(|error| unreadable(&error))? {
             return Err(damaged(Evidence::Wal, format!("there is no WAL in {}", self.wal_dir.display())));
         }
         if !self.disk.exists(&self.database).map_err(|error| unreadable(&error))? {
+            // A copy that is put back is not the file to which this process writes.
+            member.backend.confirm_damage();
             return Err(damaged(Evidence::Database, format!("{} is missing", self.database.display())));
         }
         Ok(())

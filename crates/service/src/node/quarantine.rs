@@ -92,9 +92,12 @@ impl Node {
         }
     }
 
-    /// A new member may need a snapshot, and a second voter stops all writes until it has one. No other member could
-    /// replace the only voter as the sender, so that one first looks for damage that no read has met yet.
+    /// A new member may need the leader's snapshot, and a second voter stops all writes until it has one. No other
+    /// member could replace the only voter as the sender, so that one first looks for damage that no read has met yet.
     pub(super) async fn check_can_send_snapshot(&self) -> Result<(), Status> {
+        if self.has_other_voters() && !self.leads() {
+            return Ok(());
+        }
         if !self.has_other_voters() {
             let (view, deadline) = (self.backend().view(), Instant::now() + VERIFY_BEFORE_ADD);
             // The backend records the damage that this finds.

@@ -50,17 +50,21 @@ fn key(number: usize) -> String {
     format!("key {number:02}")
 }
 
+fn put(node: &mut Node, number: usize) {
+    let put = pb::PutRequest {
+        key: key(number).into(),
+        value: vec![b'v'; 700].into(),
+        ..Default::default()
+    };
+    node.request(Body::Put, &put).unwrap();
+}
+
 /// A member's files after 10 puts, and after all. The last six are only in the WAL.
 fn older_and_newer() -> (Files, Files) {
     let (disk, mut older) = (SimDisk::new(), Files::new());
     let mut node = Node::start(&disk.dyn_disk(), &config(), 1).unwrap();
     for number in 1..=PUTS {
-        let put = pb::PutRequest {
-            key: key(number).into(),
-            value: vec![b'v'; 700].into(),
-            ..Default::default()
-        };
-        node.request(Body::Put, &put).unwrap();
+        put(&mut node, number);
         if [10, 42, 44].contains(&number) {
             node.commit().unwrap();
         }
@@ -256,6 +260,18 @@ fn an_older_database_is_used_only_if_the_checksums_confirm_it() {
         assert!(salvage(&disk_with(&state)).is_err());
         assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
     }
+}
+
+#[test]
+fn a_database_of_an_earlier_cluster_with_the_same_first_write_is_not_salvaged() {
+    let disk = SimDisk::new();
+    let mut node = Node::start(&disk.dyn_disk(), &config(), 1).unwrap();
+    put(&mut node, 1);
+    node.request(Body::LeaseGrant, &pb::LeaseGrantRequest { id: 7, ttl: 60 }).unwrap();
+    node.stop().unwrap();
+    let (_, mut state) = older_and_newer();
+    state.insert(config().db_path(), disk.read_file(&config().db_path()).unwrap());
+    assert!(salvage(&disk_with(&state)).unwrap_err().contains("another history"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The database commits in a data directory, onto which a WAL can be replayed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use backend::Options;
 use backend::internal::{confirms, previous_commit};
@@ -45,7 +45,9 @@ pub struct Base {
     pub members: State,
     /// Why it is not trusted: it differs from its checksums, or its member is quarantined.
     pub doubt: Option<String>,
-    /// It is too old for its WAL, and no checksum shows that the two have one history.
+    /// It is too old for its WAL, so the two may be of different histories.
+    pub(super) is_outdated: bool,
+    /// It is outdated, and no checksum tells which history it has.
     pub is_unconfirmed: bool,
 }
 
@@ -57,6 +59,7 @@ impl Base {
             revision: 1,
             members: State::default(),
             doubt: None,
+            is_outdated: false,
             is_unconfirmed: false,
         }
     }
@@ -88,6 +91,7 @@ impl Base {
                 revision,
                 members,
                 doubt: backend.damage(),
+                is_outdated: false,
                 is_unconfirmed: false,
             })
         };
@@ -112,10 +116,10 @@ impl Base {
     }
 }
 
-/// Whether the checksum file knows the stored database as an earlier state of this member's. Its IDs do not prove that,
+/// Whether the checksum file knows the database at `path` as a state of this member's. Its IDs do not prove that,
 /// because every cluster with the same flags has the same ones. `None` if the file cannot tell.
-pub(super) fn is_ancestor(disk: &DynDisk, config: &Config) -> Option<bool> {
-    let database = Database::open(disk, &config.db_path(), read_only()).ok()?;
+pub(super) fn is_confirmed(disk: &DynDisk, config: &Config, path: &Path) -> Option<bool> {
+    let database = Database::open(disk, path, read_only()).ok()?;
     confirms(disk, &config.member_dir().join("checksums"), &database.backend.view())
 }
 

@@ -1,16 +1,18 @@
 //! What a WAL still proves: runs of consecutive entries, and whether its end is the real one.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use api::pb::raftpb::{Entry, EntryType};
+use api::pb::raftpb::{ConfChange, Entry, EntryType};
 use api::{ClusterId, MemberId};
+use prost::Message;
 use wal::WalError;
 use wal::internal::{Found, salvage};
 use world::DynDisk;
 
 use crate::bootstrap::restore::FIRST_TERM;
 use crate::bootstrap::{apply_conf_changes, ids_of};
-use crate::cluster::State;
+use crate::cluster::{Member, MemberChange, State};
 use crate::request::{self, Request};
 
 /// The term and index of a Raft entry. Ordered by term and then by index, as Raft compares logs in an election.
@@ -108,6 +110,14 @@ impl Run {
     }
 }
 
+fn described_member(entry: &Entry) -> Option<Member> {
+    let data = entry.data.as_deref().filter(|_| entry.r#type() == EntryType::EntryConfChange)?;
+    match MemberChange::read(&ConfChange::decode(data).ok()?).ok()? {
+        MemberChange::Add(member) | MemberChange::Update(member) => Some(member),
+        _ => None,
+    }
+}
+
 fn request_of(entry: &Entry) -> Option<Request> {
     Some(request::decode(entry.data.clone()?).ok()?.request)
 }
@@ -131,6 +141,8 @@ pub struct Log {
     pub has_end: bool,
     /// A restore has written it, so the database began with keys that no entry has.
     pub(super) is_restored: bool,
+    /// Every member that a snapshot or an entry names, as last described.
+    pub(super) named: BTreeMap<u64, Member>,
 }
 
 impl Log {
@@ -180,6 +192,9 @@ impl Reader {
             Found::HardState(state) => self.commit(state.commit()),
             Found::Snapshot(snapshot) => {
                 let (term, index) = (snapshot.term(), snapshot.index());
+                for id in snapshot.conf_state.into_iter().flat_map(|state| state.voters) {
+                    self.log.named.entry(id).or_default().id = id;
+                }
                 self.log.is_restored |= term == FIRST_TERM.0;
                 if self
                     .log
@@ -205,6 +220,7 @@ impl Reader {
     }
 
     fn add_entry(&mut self, entry: Entry) {
+        self.log.named.extend(described_member(&entry).map(|member| (member.id, member)));
         let start = entry.index() - 1;
         let continues = |run: &Run| (run.start..=run.last().index).contains(&start);
         if !(self.is_in_run && self.log.runs.last().is_some_and(continues)) {

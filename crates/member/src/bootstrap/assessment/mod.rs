@@ -19,8 +19,8 @@ use wal::{snap, v2store};
 use world::DynDisk;
 
 use super::database::{self, Database};
-use super::{Config, OpenError, damage, lineage, v2, wal_scan};
-use crate::cluster::State;
+use super::{Config, OpenError, damage, force, lineage, v2, wal_scan};
+use crate::cluster::{Member, State};
 use crate::repair::Evidence;
 
 pub use advice::{accept_command, shell_word, unused_path};
@@ -77,6 +77,17 @@ impl Overview {
         self.log.identity.map(|(_, member)| member)
     }
 
+    /// For a member that its cluster no longer lists: what its WAL still says about it.
+    pub fn former_member(&self) -> Option<Member> {
+        let id = self.member()?.0;
+        let described = self.log.named.get(&id).filter(|member| !member.peer_urls.is_empty());
+        Some(described.cloned().unwrap_or(Member {
+            id,
+            peer_urls: vec![force::PLACEHOLDER_URL.to_owned()],
+            ..Member::default()
+        }))
+    }
+
     /// Whether both the data and the flags say that there is no other member.
     pub fn is_alone(&self) -> bool {
         let lists_others = self.config.initial_cluster.iter().any(|(name, _)| *name != self.config.name);
@@ -117,10 +128,13 @@ pub struct Assessment {
 
 impl Assessment {
     /// # Errors
-    /// The member is running, its data is of an unsupported version, or as for [`Overview::read`].
+    /// The member is running, its data is of an unsupported version or of two clusters, or as for [`Overview::read`].
     pub fn read(disk: &DynDisk, config: &Config) -> Result<Assessment, OpenError> {
         let overview = Overview::read(disk, config)?;
         let mut database = Base::read(disk, config, Source::Stored)?;
+        if let Ok(stored) = &database {
+            start::check_same_cluster(config, &overview.log, &stored.members)?;
+        }
         let mut substitutes = Vec::new();
         if !database.as_ref().is_ok_and(|stored| stored.doubt.is_none()) {
             substitutes.extend(Base::read(disk, config, Source::Previous)?);
@@ -135,7 +149,8 @@ impl Assessment {
         file.options = base::read_only();
         let started = damage::check_wal_is_trusted(disk, config).and_then(|_| start::examine(config, &file));
         if let (Ok(stored), Err(OpenError::Lost(Evidence::Database, _))) = (&mut database, &started) {
-            match base::is_ancestor(disk, config) {
+            stored.is_outdated = true;
+            match base::is_confirmed(disk, config, &config.db_path()) {
                 Some(true) => {}
                 Some(false) => stored.doubt = Some("it differs from this member's checksums".to_owned()),
                 None => stored.is_unconfirmed = true,

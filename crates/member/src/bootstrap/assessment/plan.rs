@@ -9,6 +9,7 @@ use api::pb::raftpb::Entry;
 use wal::internal::{Found, salvage};
 use world::{DynDisk, OpenMode};
 
+use super::base::is_confirmed;
 use super::{Assessment, Base, Digest, EntryId, Run, Source};
 use crate::bootstrap::offline::OfflineApplier;
 use crate::bootstrap::restore::FIRST_TERM;
@@ -172,7 +173,16 @@ impl Plan {
                 Ok(())
             })?;
         }
-        database.commit()
+        database.commit()?;
+        drop(database);
+        // Two histories can begin with the same revisions, and differ only after the base.
+        if self.base.is_outdated && is_confirmed(disk, &self.owner, path) == Some(false) {
+            return refuse(format!(
+                "{} is from another history than its WAL: together they contradict the checksums. Move it away, and try again",
+                self.owner.db_path().display()
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@ use world::DynDisk;
 use super::log::Log;
 use crate::bootstrap::database::{Database, exists, is_nonempty};
 use crate::bootstrap::wal_scan::{WalScan, named_snapshot};
-use crate::bootstrap::{Config, OpenError, Opened, create, ids_of, lost, replay, second_wal};
+use crate::bootstrap::{Config, OpenError, Opened, create, ids_of, lost, refuse, replay, second_wal};
 use crate::cluster::State;
 use crate::database::DatabaseFile;
 use crate::repair::Evidence;
@@ -138,6 +138,10 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
         )?;
     }
     let members = database.map_or_else(State::default, |database| database.state.clone());
+    // A member that joins is not in its database at first. A forced one may adopt any database, as in etcd.
+    if applied > 0 && !members.members.contains_key(&member.0) && !config.force_new_cluster {
+        check_same_cluster(config, &Log::read(disk, &config.wal_dir())?, &members)?;
+    }
     let members = replay::check(config, log, applied, members, member)?;
     // The only voter commits an entry after its own sync. So a commit beyond the hole proves that it is no torn write.
     // etcd 3.5 writes the entry and its commit together.
@@ -147,6 +151,21 @@ fn check_wal(disk: &DynDisk, config: &Config, scan: &WalScan, database: Option<&
         require(committed, "records after a damaged one commit".to_owned())?;
     }
     Ok(())
+}
+
+/// A database holds no cluster ID, so only its members show that it belongs to another cluster than the WAL.
+pub(super) fn check_same_cluster(config: &Config, log: &Log, stored: &State) -> Result<(), OpenError> {
+    let mut named = log.named.keys().copied().chain(log.identity.map(|(_, own)| own.0));
+    let has_common_member = named.any(|id| stored.members.contains_key(&id) || stored.removed.contains(&id));
+    if has_common_member || log.named.is_empty() || stored.members.is_empty() {
+        return Ok(());
+    }
+    refuse(format!(
+        "{} and the WAL in {} belong to different clusters. Move the one that you do not want away, and put the other's \
+         counterpart back if it still exists",
+        config.db_path().display(),
+        config.wal_dir().display()
+    ))
 }
 
 /// A warning if a `.snap` file shows that this member once had later entries. That is no reason to refuse: an operator

@@ -1,0 +1,65 @@
+//! Directories whose files disagree about the membership or the history.
+
+use super::*;
+
+#[test]
+fn divergent_histories_are_refused() {
+    let cluster = Cluster::new(3, "a");
+    cluster.put(0, 7);
+    let expected = [
+        "different histories",
+        "a quorum of the other directories lacks",
+        "etcdutl recover --data-dir=",
+    ];
+    assert_refused(cluster.recover(&[0, 1, 2]), &expected);
+    cluster.append(1, &[(EntryType::EntryNormal, Bytes::new())]);
+    assert_refused(cluster.recover(&[0, 1]), &["different entries at Raft index 4"]);
+}
+
+#[test]
+fn an_uncommitted_removal_does_not_shrink_the_quorum() {
+    for (voters, expected) in [
+        (3, "that reached only m1, m2."),
+        (3, "fence the old members (m1, m2)"),
+        (2, "new one-member cluster"),
+    ] {
+        let cluster = Cluster::new(voters, "a");
+        let remove = MemberChange::Remove(cluster.id_of(1)).to_entry(99);
+        cluster.append_with_commit(0, &[(EntryType::EntryConfChange, remove)], 0);
+        assert_contains(&cluster.recover(&[0]).unwrap(), &[expected]);
+    }
+}
+
+#[test]
+fn a_member_that_no_database_lists_keeps_its_own_name_and_address() {
+    let cluster = Cluster::new(3, "a");
+    let id = api::MemberId(cluster.id_of(2));
+    cluster.change_database(2, |batch| batch.delete(Bucket::Members, schema::member_key(id)));
+    assert_contains(&cluster.recover(&[2]).unwrap(), &["cluster: m2", "fence the old members (m0, m1)"]);
+}
+
+#[test]
+fn a_database_and_a_wal_of_different_clusters_are_refused_by_startup_too() {
+    let (cluster, other) = (Cluster::new(3, "a"), Cluster::new(3, "b"));
+    cluster.put(0, 2);
+    fs::copy(other.database(0), cluster.database(0)).unwrap();
+    assert_refused(cluster.recover(&[0]), &["belong to different clusters"]);
+    let config = member::bootstrap::Config::single("m0", cluster.dir(0), "", "");
+    let error = member::bootstrap::open(&disk(), &config, std::time::Duration::ZERO, 1)
+        .err()
+        .unwrap();
+    assert!(error.to_string().contains("belong to different clusters"), "{error}");
+}
+
+#[test]
+fn a_database_from_before_a_restore_does_not_win_by_its_index() {
+    let cluster = Cluster::new(3, "a");
+    cluster.put(0, 2);
+    let mut applier = member::bootstrap::offline::OfflineApplier::open(&disk(), &cluster.database(0)).unwrap();
+    let log = wal::read(&disk(), &cluster.dir(0).join("member/wal"), &walpb::Snapshot::default()).unwrap();
+    log.entries[3..].iter().for_each(|entry| applier.apply(entry).unwrap());
+    applier.commit().unwrap();
+    drop(applier);
+    cluster.change_database(1, |batch| batch.put(Bucket::Meta, schema::CONSISTENT_INDEX, schema::encode_u64(99)));
+    assert_refused(cluster.recover(&[0, 1]), &["but a lower revision"]);
+}
