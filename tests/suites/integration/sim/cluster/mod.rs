@@ -296,7 +296,7 @@ fn overwritten_entries_stay_overwritten() {
 #[test]
 fn watch_has_no_gap_during_snapshot_install() {
     let path = "watchers ran while a snapshot from beyond a compaction was installed";
-    holds_on_path(2, &of_members(3), path);
+    holds_on_path(15, &of_members(3), path);
 }
 
 #[test]
