@@ -2,11 +2,12 @@
 //! one under the same IDs, and starting them all would let the empty one win.
 
 use member::internal::assessment::{Assessment, Run};
+use world::DynDisk;
 
 use super::choice::Choice;
 
 /// Returns the evidence, if any, that these directories hold different histories.
-pub fn find(found: &[&Assessment], choice: &Choice) -> Option<String> {
+pub fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<String> {
     let dir = |found: &Assessment| found.overview.config.data_dir.display().to_string();
     let runs = found
         .iter()
@@ -33,6 +34,13 @@ pub fn find(found: &[&Assessment], choice: &Choice) -> Option<String> {
                 dir(second.0)
             ));
         }
+    }
+    if let Some(other) = found
+        .iter()
+        .find(|other| choice.plan.is_contradicted_by(disk, &other.overview.config))
+    {
+        let chosen = choice.plan.owner.data_dir.display();
+        return Some(format!("{chosen} and {} have different data at the same revision", dir(other)));
     }
     // A committed entry is in the WAL of a quorum. So no quorum can lack it, unless damage explains that.
     let intact = found

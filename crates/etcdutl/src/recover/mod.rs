@@ -107,7 +107,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         return Err(refusals::recovered_before(&successor.overview.config, request, options, &report));
     }
     if let Some(choice) = &choice {
-        if let Some(reason) = divergence::find(&ours, choice) {
+        if let Some(reason) = divergence::find(disk, &ours, choice) {
             return Err(refusals::divergent(&reason, &ours, request, options, &report));
         }
         if choice.has_quorum() {

@@ -130,6 +130,16 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
             plan.owner.db_path().display()
         );
     }
+    if options.is_dry_run && plan.witnesses().next().is_some() {
+        text += "Only a real run verifies that this database and this WAL have one history.\n";
+    }
+    if own.name.is_empty() {
+        text += &format!(
+            "Warning: no file has this member's name, and it gets the peer URL {}. If that is wrong, correct it with etcdctl \
+             member update before you add members.\n",
+            own.peer_urls.join(",")
+        );
+    }
     if found[0].overview.member().is_none() && options.name.is_none() {
         let (dir, name) = (found[0].overview.config.data_dir.display(), display_name(own));
         text += &format!(

@@ -275,6 +275,28 @@ fn a_database_of_an_earlier_cluster_with_the_same_first_write_is_not_salvaged() 
 }
 
 #[test]
+fn the_checksums_reveal_another_history_in_another_directory() {
+    let other = Config {
+        data_dir: "/other".into(),
+        ..config()
+    };
+    for first_key in [1, 2] {
+        let (_, mut state) = older_and_newer();
+        state.remove(&config().db_path());
+        let disk = disk_with(&state).dyn_disk();
+        let mut node = Node::start(&disk, &other, 1).unwrap();
+        put(&mut node, first_key);
+        node.request(Body::LeaseGrant, &pb::LeaseGrantRequest { id: 7, ttl: 60 }).unwrap();
+        node.stop().unwrap();
+        let found = [&config(), &other].map(|config| Assessment::read(&disk, config).unwrap());
+        let plan = Plan::select(&found.each_ref()).unwrap();
+        assert_eq!(plan.is_contradicted_by(&disk, &config()), first_key != 1);
+        let error = plan.build(&disk, Path::new("/recovered"), u64::MAX, &mut |_| {}).unwrap_err();
+        assert!(error.to_string().contains("another history"), "{error}");
+    }
+}
+
+#[test]
 fn a_newer_snap_file_reveals_a_rollback() {
     let (mut state, newer) = older_and_newer();
     state.extend(

@@ -134,6 +134,22 @@ impl Plan {
             .fold(self.base.last.index, u64::max)
     }
 
+    /// The directories whose WAL may have another history than the base. [`Plan::build`] consults their checksums.
+    pub fn witnesses(&self) -> impl Iterator<Item = &Config> {
+        let owners = self.legs.iter().map(|leg| &leg.owner);
+        owners.filter(|owner| self.base.is_outdated || owner.data_dir != self.owner.data_dir)
+    }
+
+    /// Whether another directory's checksums have other content for a revision of the base.
+    pub fn is_contradicted_by(&self, disk: &DynDisk, other: &Config) -> bool {
+        let base = self
+            .base
+            .source
+            .locate(disk, &self.owner)
+            .filter(|_| other.data_dir != self.owner.data_dir);
+        base.is_some_and(|(disk, path)| is_confirmed(&disk, other, &path) == Some(false))
+    }
+
     /// Writes the new file `path`: the base, with the entries up to the index `until` applied. It passes the index of
     /// each commit to `progress`.
     ///
@@ -176,9 +192,9 @@ impl Plan {
         database.commit()?;
         drop(database);
         // Two histories can begin with the same revisions, and differ only after the base.
-        if self.base.is_outdated && is_confirmed(disk, &self.owner, path) == Some(false) {
+        if self.witnesses().any(|witness| is_confirmed(disk, witness, path) == Some(false)) {
             return refuse(format!(
-                "{} is from another history than its WAL: together they contradict the checksums. Move it away, and try again",
+                "{} is from another history than the WAL: together they contradict the checksums. Move it away, and try again",
                 self.owner.db_path().display()
             ));
         }

@@ -279,7 +279,7 @@ fn empty_store_raises_no_false_corrupt_alarm() {
 #[test]
 fn promotion_keeps_quorum() {
     let path = "a guard rejected the promotion of a learner that had caught up";
-    holds_on_path(3305, &with_operations(2, Operations::ChangeMembers), path);
+    holds_on_path(3998, &with_operations(2, Operations::ChangeMembers), path);
 }
 
 /// A leader without a quorum cannot revoke an expired lease, so it must not report the lease as not found.
