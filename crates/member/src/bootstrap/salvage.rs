@@ -45,9 +45,10 @@ pub(crate) fn salvage(disk: &DynDisk, config: &Config) -> Result<String, OpenErr
     if database::exists(disk, &checksums)? {
         keep(disk, &checksums).map_err(failed)?;
     }
-    backend::remove_checksums(disk, &checksums).map_err(failed)?;
     disk.rename(&temporary, &file.path()).map_err(failed)?;
     disk.sync_dir(&config.snap_dir()).map_err(failed)?;
+    // They go last, because a repetition needs them to confirm the original.
+    backend::remove_checksums(disk, &checksums).map_err(failed)?;
     Ok(format!(
         "its commit of Raft index {} is intact, and the WAL has all later entries, up to index {last}; the original is {}",
         plan.base.last.index,

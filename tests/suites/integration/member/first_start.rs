@@ -313,7 +313,8 @@ fn a_first_start_that_ends_before_the_wal_leaves_the_member_empty() {
     let (disk, mut config) = (SimDisk::new(), config("m2"));
     config.join_existing = true;
     assert!(open(&disk, &config).is_err());
-    assert!(disk.dyn_disk().exists(&config.db_path()).unwrap());
+    assert!(!disk.dyn_disk().exists(&config.db_path()).unwrap(), "a refusal creates no file");
+    backend::Backend::open(&disk.dyn_disk(), &config.db_path(), backend::Options::default()).unwrap();
     assert!(bootstrap::is_empty(&disk.dyn_disk(), &config).unwrap());
 }
 
