@@ -100,7 +100,8 @@ async fn needs_strace_a_restore_fails_if_its_copy_cannot_be_synced() {
     ] {
         let (output, _) = try_run(dir.path(), command, &["-P", &copy, "--inject=fdatasync:error=EIO:when=1"]);
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(error.contains(&format!("Error: sync {copy}: ")), "{command}: {error}");
+        let action = if command.starts_with("etcdutl recover") { "access" } else { "sync" };
+        assert!(error.contains(&format!("Error: {action} {copy}: ")), "{command}: {error}");
         assert!(!output.status.success() && !dir.path().join("new").exists(), "{command}");
     }
 }
