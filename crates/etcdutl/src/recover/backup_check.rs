@@ -120,11 +120,10 @@ struct Histories {
 
 /// The index at which `history` left this cluster's, unless it is one of those.
 fn branch_point(history: &History, own: &[History]) -> Option<u64> {
-    let links = own.iter().filter_map(|own| history.link_to(own.name));
-    links
-        .map(|link| link.index)
-        .max()
-        .filter(|_| own.iter().all(|own| own.name != history.name))
+    if own.iter().any(|own| own.name == history.name) {
+        return None;
+    }
+    own.iter().filter_map(|own| history.link_to(own.name)).map(|link| link.index).max()
 }
 
 /// The history from which the most data can be restored.

@@ -93,7 +93,11 @@ impl Choice {
         // A quorum cannot lack a committed entry. If it does, those WALs are not the ones that acknowledged the writes.
         let lacking = covered.clone().filter(|found| found.log.last.index < committed).count();
         let is_contradicted = lacking >= quorum(&state);
-        let covered = covered.filter(|_| !is_contradicted).filter_map(Overview::member).collect();
+        let covered = if is_contradicted {
+            Vec::new()
+        } else {
+            covered.filter_map(Overview::member).collect()
+        };
         Choice {
             covered,
             is_superseded: found.iter().any(|found| found.overview.is_superseded),

@@ -41,7 +41,7 @@ pub struct Digest {
 impl Digest {
     pub(super) fn of(entry: &Entry) -> Digest {
         // etcd releases encode the same initial membership differently.
-        let data = entry.data.as_deref().filter(|_| entry.term() > FIRST_TERM.0);
+        let data = if entry.term() > FIRST_TERM.0 { entry.data.as_deref() } else { None };
         Digest {
             term: entry.term(),
             checksum: crc32c::crc32c(data.unwrap_or_default()),
@@ -111,7 +111,10 @@ impl Run {
 }
 
 fn described_member(entry: &Entry) -> Option<Member> {
-    let data = entry.data.as_deref().filter(|_| entry.r#type() == EntryType::EntryConfChange)?;
+    if entry.r#type() != EntryType::EntryConfChange {
+        return None;
+    }
+    let data = entry.data.as_deref()?;
     match MemberChange::read(&ConfChange::decode(data).ok()?).ok()? {
         MemberChange::Add(member) | MemberChange::Update(member) => Some(member),
         _ => None,
@@ -241,7 +244,9 @@ impl Reader {
         if self.follows_normal_entry {
             log.committed_by_leader = log.committed_by_leader.max(index);
         }
-        if let Some(run) = log.runs.last_mut().filter(|_| self.is_in_run) {
+        if self.is_in_run
+            && let Some(run) = log.runs.last_mut()
+        {
             run.committed = run.committed.max(index.min(run.last().index));
         }
         if let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.index <= index) {

@@ -142,11 +142,10 @@ impl Plan {
 
     /// Whether another directory's checksums have other content for a revision of the base.
     pub fn is_contradicted_by(&self, disk: &DynDisk, other: &Config) -> bool {
-        let base = self
-            .base
-            .source
-            .locate(disk, &self.owner)
-            .filter(|_| other.data_dir != self.owner.data_dir);
+        if other.data_dir == self.owner.data_dir {
+            return false;
+        }
+        let base = self.base.source.locate(disk, &self.owner);
         base.is_some_and(|(disk, path)| is_confirmed(&disk, other, &path) == Some(false))
     }
 

@@ -1,7 +1,7 @@
 //! Forces, recovers or restores one member, while the old members return under partitions and power cuts.
 //!
 //! The other runs check one history, and here two exist. So these have their own event loop, and their own invariants:
-//! - An old member stops soon after it reaches a recovered voter that serves, and never starts again by itself.
+//! - An old member stops soon after it reaches a recovered voter that serves, and never restarts automatically.
 //! - No other member stops, and nothing else stops an old member.
 //! - A successor refuses its first start exactly if it reaches an old member that serves.
 //! - Neither cluster loses a write, and the old one serves again once the operator has undone the recovery.
