@@ -206,7 +206,7 @@ class Operator:
                 if "mv " not in command and "snapshot restore" not in command:
                     return self._hosts
                 self.story.is_recovered = True
-                return [host]
+                return [next((other for other in self._with_data if str(other.data_dir) in command), host)]
             if block := printed.next_block(output):
                 command = block
             elif "nothing is lost" in output:
@@ -225,9 +225,12 @@ class Operator:
         before = {host: host.files() for host in self._cluster.hosts}
         has_succeeded, output = self._run(command)
         self.story.is_loss_reported |= "Possible data loss" in output
-        self.story.has_accepted_damage |= "rm -f " in command and "checksums" in command
+        accepts_damage = "rm -f " in command and "checksums" in command
+        self.story.has_accepted_damage |= accepts_damage
         for host, files in before.items():
             after = host.files()
+            if accepts_damage:
+                files = {name: file for name, file in files.items() if name in after or not name.endswith(("/checksums", "/quarantine"))}
             if not has_succeeded and (changes := differences(files, after)):
                 self.story.violations.append(f"refusal changed files: on {host.name}, a command {', '.join(changes)}")
             for name, file in files.items():

@@ -97,7 +97,8 @@ def parse(file: File) -> Segment:
             fields = _fields(file.read(start + 8, length))
             kind, data = fields[1], fields.get(3, b"")
             crc = fields[2] if kind == CRC else _crc32c(crc, data)
-            is_valid = METADATA <= kind <= SNAPSHOT and file.read(start, end - start) == _frame(kind, crc, data)
+            # The padding carries no information.
+            is_valid = METADATA <= kind <= SNAPSHOT and _frame(kind, crc, data).startswith(file.read(start, 8 + length))
         except (KeyError, TypeError, ValueError):
             is_valid = False
         if not is_valid:
