@@ -40,7 +40,10 @@ pub fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<St
         .find(|other| choice.plan.is_contradicted_by(disk, &other.overview.config))
     {
         let chosen = choice.plan.owner.data_dir.display();
-        return Some(format!("{chosen} and {} have different data at the same revision", dir(other)));
+        return Some(format!(
+            "{chosen} and {} have different data at the same revision, or one has a corrupt value",
+            dir(other)
+        ));
     }
     // A committed entry is in the WAL of a quorum. So no quorum can lack it, unless damage explains that.
     let intact = found

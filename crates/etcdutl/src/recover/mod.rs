@@ -121,7 +121,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     };
     let output = output_dir(disk, request)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
-    let commands = || steps::file_commands(&request.data_dir, wal_dir.as_deref(), &output);
+    let commands = || steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output);
     let damaged =
         Plan::select_from(&ours, |_| true).filter(|it| plan.is_none_or(|plan| plan.last.index < it.last.index));
     let damaged = damaged.filter(|damaged| damaged.base.doubt.is_some());
@@ -136,7 +136,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             if ahead.is_fork { FORKED } else { "" },
             restore_command(&ahead.url, own, &output, request.bump_revision),
             commands().join("\n  "),
-            if damaged.is_some() { ", or from a damaged database" } else { "" },
+            damaged.map_or(String::new(), |plan| format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)),
         )));
     }
     if let Some(damaged) = damaged {

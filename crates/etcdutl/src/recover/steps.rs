@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use member::cluster::{Member, State};
+use member::internal::assessment;
+use world::DynDisk;
 
 use super::display_name;
 use crate::files;
@@ -29,16 +31,6 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Numbers the path if an earlier recovery has left it, because `mv` would move a directory into an existing one.
-fn unused_path(path: PathBuf) -> PathBuf {
-    let numbered = (2..).map(|number| with_suffix(&path, &format!(".{number}")));
-    [path.clone()]
-        .into_iter()
-        .chain(numbered)
-        .find(|path| !path.exists())
-        .expect("the range is unbounded")
-}
-
 fn shell_path(path: &Path) -> String {
     // A leading dash would be an option.
     let is_option = path.as_os_str().as_encoded_bytes().starts_with(b"-");
@@ -46,7 +38,9 @@ fn shell_path(path: &Path) -> String {
 }
 
 /// `wal_dir` is the member's separate WAL directory.
-pub fn file_commands(data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
+pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, output: &Path) -> Vec<String> {
+    // An earlier recovery may have left the path, and `mv` would move a directory into an existing one.
+    let unused_path = |path: PathBuf| assessment::unused_path(disk, &path);
     let (old, new, mut commands) = (shell_path(data_dir), shell_path(output), Vec::new());
     // Root may run the recovery for a service that has its own user.
     let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
