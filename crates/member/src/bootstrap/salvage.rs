@@ -58,7 +58,7 @@ pub(crate) fn salvage(disk: &DynDisk, config: &Config) -> Result<String, OpenErr
 
 /// `last` is the end of the WAL as startup reads it.
 fn lossless_plan(found: &Assessment, last: u64) -> Result<Plan, OpenError> {
-    if found.refusal.is_none() {
+    if found.refusal.is_none() && !found.database.as_ref().is_ok_and(|stored| stored.has_corrupt_revision) {
         return refuse("its pages are intact, so a tool may have changed it on purpose");
     }
     if found.overview.committed > last {

@@ -16,7 +16,7 @@ use crate::repair::Quarantine;
 /// Each variant names the events that can be its result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Open the data directory, and start the member: `Started`, `Empty` or `StartFailed`.
+    /// Open the data directory, and start the member: `Started`, `Empty`, `Corrupt` or `StartFailed`.
     Start(Entry),
     /// Ask the other initial members for their membership: `Reported`. The driver may stop waiting for slower ones once
     /// this copy of the state is confirmed.
@@ -64,6 +64,8 @@ pub enum Action {
 pub enum Entry {
     /// By its data or, without `--auto-join`, by its flags.
     Stored,
+    /// By its data, even with a corrupt revision.
+    Unsalvaged,
     /// As an initial member.
     Form {
         initial_cluster: Vec<(String, String)>,
@@ -76,7 +78,7 @@ pub enum Entry {
 impl Entry {
     pub fn configure(self, config: &mut Config) {
         match self {
-            Entry::Stored => {}
+            Entry::Stored | Entry::Unsalvaged => {}
             Entry::Form {
                 initial_cluster,
                 formation,
@@ -145,6 +147,8 @@ pub enum Event {
     Reported(Vec<(MemberId, ExistingCluster)>),
     /// There is no data, and `--auto-join` is set. Nothing was written.
     Empty,
+    /// The member was closed again, because of this result of [`super::corruption_to_salvage`].
+    Corrupt(String),
     /// `None` if the failure shows no damage.
     StartFailed(Option<Damage>),
     Observed(Observation),

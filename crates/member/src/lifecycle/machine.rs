@@ -7,10 +7,11 @@ use api::MemberId;
 use super::join::Join;
 use super::recheck::Recheck;
 use super::repair::Repair;
+use super::salvage::Fallback;
 use super::{Action, Damage, End, Entry, Event, Level, Note, Observation, Phase, Task};
 use crate::bootstrap::{Config, ExistingCluster, FirstContact, OpenError};
 use crate::join::STABLE_FOR;
-use crate::repair::{Evidence, Obstacle, Quarantine};
+use crate::repair::{Evidence, Quarantine};
 
 /// How soon damage is noticed that the reader itself does not report.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,7 +46,7 @@ pub(super) enum Pending {
     Release,
     EndQuarantine,
     Repair(Box<Repair>),
-    Salvage(Obstacle),
+    Salvage(Fallback),
     Join(Box<Join>),
     Stop(End),
     Discard,
@@ -163,6 +164,7 @@ impl Lifecycle {
             (Pending::Contact(contact), Event::Reported(reports)) => self.contacted(contact, &reports),
             (Pending::Confirm, Event::Done(Ok(()))) => self.observe(Duration::ZERO),
             (Pending::Start, Event::Empty) => self.begin_join(None),
+            (Pending::Start, Event::Corrupt(detail)) => self.found_corrupt(detail),
             (Pending::Start, Event::StartFailed(damage)) => self.start_failed(damage),
             (Pending::Observe, Event::Observed(seen)) => self.observed(seen),
             (Pending::Record { found, seen }, Event::Done(result)) => {
@@ -180,7 +182,7 @@ impl Lifecycle {
             (Pending::Release, Event::Done(Ok(()))) => self.ask(Pending::EndQuarantine, Action::EndQuarantine),
             (Pending::Release | Pending::EndQuarantine, Event::Done(result)) => self.released(result),
             (Pending::Repair(repair), event) => self.continue_repair(repair, event),
-            (Pending::Salvage(obstacle), Event::Salvaged(result)) => self.salvaged(obstacle, result),
+            (Pending::Salvage(fallback), Event::Salvaged(result)) => self.salvaged(fallback, result),
             (Pending::Join(join), event) => self.continue_join(join, event),
             (Pending::Stop(End::Failed), Event::Done(_)) => {
                 self.ask(Pending::Discard, Action::Store(Task::DiscardUnconfirmed))

@@ -22,7 +22,8 @@ pub(super) enum Recheck {
 /// Whether the action of a process without a member relies on the result of its last startup.
 fn needs_recheck(action: &Action) -> bool {
     match action {
-        Action::Start(Entry::Stored) | Action::Store(Task::WriteCopy(_) | Task::VerifyCopy | Task::DropCopy) => false,
+        Action::Start(Entry::Stored | Entry::Unsalvaged)
+        | Action::Store(Task::WriteCopy(_) | Task::VerifyCopy | Task::DropCopy) => false,
         // A survey changes nothing, but the other members may need this one for their quorum.
         Action::Survey { .. }
         | Action::Start(_)

@@ -12,6 +12,7 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 
 use super::machine::{POLL_INTERVAL, Pending};
+use super::salvage::Fallback;
 use super::witness::{Comparison, Outcome};
 use super::{Action, End, Entry, Event, Level, Lifecycle, Local, Observation, Part, Phase, Response, Survey, Task};
 use crate::bootstrap::repair::Identity;
@@ -175,7 +176,7 @@ impl Lifecycle {
         }
         identity.peer_urls.retain(|url| !self.config.peer_urls.contains(url));
         if is_alone || identity.peer_urls.is_empty() {
-            return self.begin_salvage(Obstacle::TooFewMembers);
+            return self.begin_salvage(Fallback::Explain(Obstacle::TooFewMembers));
         }
         self.begin_repair(found, identity, self.config.request_timeout())
     }
@@ -363,7 +364,7 @@ impl Lifecycle {
             // Without the record, a member that cannot start would repair itself once the day has passed.
             self.ask(Pending::LastRecord, Action::Store(Task::Record(repair.found)))
         } else {
-            self.begin_salvage(obstacle)
+            self.begin_salvage(Fallback::Explain(obstacle))
         }
     }
 
@@ -464,7 +465,7 @@ impl Lifecycle {
             let action = repair.survey(self.retry_at - self.now);
             self.proceed(repair, Stage::ChooseDonor, action)
         } else {
-            Action::Exit(End::Failed)
+            self.begin_salvage(Fallback::Exit)
         }
     }
 

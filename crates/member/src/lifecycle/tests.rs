@@ -256,7 +256,7 @@ fn a_voter_stops_only_for_a_copy_that_its_wal_can_continue() {
 }
 
 #[test]
-fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
+fn a_member_that_cannot_start_tries_each_donor_before_a_salvage() {
     let mut lifecycle = starting();
     let damage = Damage {
         found: Quarantine::new(Evidence::Database, "a page is corrupt"),
@@ -280,7 +280,7 @@ fn a_member_that_cannot_start_tries_each_donor_before_it_exits() {
         lifecycle.feed(LATER, Event::Offered(Err("it has timed out".to_owned())));
         action = lifecycle.feed(LATER, Event::Done(Ok(())));
     }
-    assert_eq!(action, Action::Exit(End::Failed));
+    assert_eq!(action, Action::Store(Task::Salvage));
 }
 
 #[test]

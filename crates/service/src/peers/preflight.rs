@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Cluster, Member};
-use member::internal::succession::Rivals;
+use member::internal::succession::{Files, Rivals};
 use telemetry::log::{self, field};
 use tokio::task::JoinSet;
 
@@ -18,9 +18,8 @@ pub use crate::deprecated::peers_preflight::*;
 /// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const OVERRIDE: &str = "To abandon the running cluster anyway, stop its members, or give the flag twice \
-                        (--force-new-cluster --force-new-cluster) for one start. If this member is one of its voters, and \
-                        runs at its own peer URL, the other members then stop";
+const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster) for one start. If this member is \
+                        one of its voters, and runs at its own peer URL, the other members then stop";
 
 /// Fails if another process already runs as this member. Two processes with one vote could elect two leaders, and
 /// acknowledge writes that only one of them has.
@@ -86,18 +85,25 @@ pub async fn check_others_have_no_leader(
     match find_leader(peers, &Rivals::of_forced(cluster, others), timeout).await {
         Some(found) => Err(format!(
             "--force-new-cluster: {found}. Start it without the flag; if it was removed, add it again (etcdctl member \
-             add). {OVERRIDE}"
+             add). To abandon the running cluster anyway, stop its members, or {OVERRIDE}"
         )),
         None => Ok(()),
     }
 }
 
 /// As [`check_others_have_no_leader`], for the first start on the result of `etcdutl recover`.
-pub(crate) async fn check_recovered(peers: &Peers, rivals: &Rivals, timeout: Duration) -> Result<(), String> {
+pub(crate) async fn check_recovered(
+    peers: &Peers,
+    rivals: &Rivals,
+    files: &Files,
+    timeout: Duration,
+) -> Result<(), String> {
     match find_leader(peers, rivals, timeout).await {
         Some(found) => Err(format!(
             "this data directory is the result of etcdutl recover, but {found}. To keep the running cluster, move this \
-             directory aside, and put the original one back or replace the member (etcdctl member replace). {OVERRIDE}"
+             directory aside, and put the original one back or replace the member (etcdctl member replace). To abandon \
+             it anyway, stop its members, and run `{}`; or {OVERRIDE}",
+            files.retry_command()
         )),
         None => Ok(()),
     }

@@ -7,7 +7,7 @@ use audit::Audit;
 use config::Config;
 use config::internal::Feature;
 use config::startup::Prepared;
-use member::bootstrap::{self, FirstContact, Note, OpenError, Unconfirmed};
+use member::bootstrap::{self, FirstContact, OpenError, Unconfirmed};
 use member::cluster::Cluster;
 use member::fitness;
 use member::handles::Handles;
@@ -168,7 +168,6 @@ fn build_node(
         delays: fitness::Delays::DEFAULT,
     });
     http2::set_response_budget(host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize);
-    log_notes(&opened.notes);
     log_start(opened.member_id, &opened.cluster);
     let machines = Machines {
         replicator,
@@ -215,25 +214,6 @@ fn log_start(id: MemberId, cluster: &Cluster) {
             field("cluster-version", version),
         ],
     );
-}
-
-/// Logs what bootstrap found in the data directory, and what it did about it.
-fn log_notes(notes: &[Note]) {
-    for note in notes {
-        match note {
-            Note::V2Keys(_) => log::warn(&note.to_string(), &[]),
-            _ => log::info(&note.to_string(), &[]),
-        }
-        if let Note::ForcedNewCluster { .. } = note {
-            log::warn(
-                "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
-                 start the other members with their old data directories; move those aside. Then, one member at a \
-                 time, add it again (etcdctl member add) and start it with an empty data directory and \
-                 --initial-cluster-state=existing",
-                &[],
-            );
-        }
-    }
 }
 
 fn settings(config: &Config, disk: DynDisk) -> Settings {

@@ -190,8 +190,8 @@ impl<'a> Driver<'a> {
 
     async fn open_and_run(&mut self, entry: Entry) -> Result<Event, RunError> {
         let opened = match open::open(&self.process.prepared, &self.process.peers, entry).await {
-            Ok(Some(opened)) => opened,
-            Ok(None) => return Ok(Event::Empty),
+            Ok(Ok(opened)) => opened,
+            Ok(Err(event)) => return Ok(event),
             Err(RunError::Open(error)) => {
                 let damage = self.process.storage.lock().diagnose(&error);
                 self.advice = damage.as_ref().map(|damage| damage.advice.clone());

@@ -7,8 +7,8 @@ use compat::url::Url;
 use config::internal::Feature;
 use config::startup::Prepared;
 use config::{Config, InitialCluster, discovery};
-use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed};
-use member::internal::lifecycle::Entry;
+use member::bootstrap::{self, ExistingCluster, Note, OpenError, Unconfirmed};
+use member::internal::lifecycle::{Entry, Event, corruption_to_salvage};
 use member::internal::succession;
 use member::repair::{Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
@@ -120,8 +120,8 @@ pub struct Opened {
 }
 
 /// Runs discovery and queries the peers if this is the first start, opens the data directory, and runs the initial
-/// corruption check if it is enabled. Returns `None` if there is no data, and `--auto-join` must find the way in.
-pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Option<Opened>, RunError> {
+/// corruption check if it is enabled. The inner error is a result after which the lifecycle must act first.
+pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Result<Opened, Event>, RunError> {
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
     let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
@@ -136,12 +136,11 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         check_added_as_learner(config, cluster)?;
     }
     let mut member_config = member_config(&prepared, existing);
-    if let Some(rivals) = succession_files(&disk, config).before_start(&member_config)? {
-        let checked = preflight::check_recovered(&peers, &rivals, leader_timeout(config)).await;
+    let lineage = succession_files(&disk, config);
+    if let Some(rivals) = lineage.before_start(&member_config)? {
+        let checked = preflight::check_recovered(&peers, &rivals, &lineage, leader_timeout(config)).await;
         if checked.is_err() {
-            succession_files(&disk, config)
-                .record_refused()
-                .map_err(member_config.disk_error())?;
+            lineage.record_refused().map_err(member_config.disk_error())?;
         }
         checked.map_err(RunError::Peers)?;
     }
@@ -149,7 +148,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         Entry::Stored
             if config.auto_join && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? =>
         {
-            return Ok(None);
+            return Ok(Err(Event::Empty));
         }
         Entry::Join(cluster) => {
             let others: Vec<_> = cluster.members.iter().filter(|member| member.is_started()).collect();
@@ -157,9 +156,10 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         }
         _ => {}
     }
-    entry.configure(&mut member_config);
+    entry.clone().configure(&mut member_config);
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
+    log_notes(&member.notes);
     if let Some(detail) = member::internal::assessment::rollback_warning(&disk, &member_config, &member)? {
         log::warn(
             "possible data loss: this member's files were rolled back",
@@ -170,6 +170,9 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         member.cluster.run_as_shadow();
     }
     let files = member_config.repair_files(&disk);
+    if let Some(detail) = corruption_to_salvage(&entry, &member, &files) {
+        return Ok(Err(Event::Corrupt(detail)));
+    }
     let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
     let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
@@ -178,7 +181,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
     let is_unclean = member.backend.rebuilt_checksums().is_none()
         && member.initial_peers.is_empty()
         && !(had_record || config.unsafe_no_fsync)
-        && !member.notes.iter().any(|note| matches!(note, bootstrap::Note::CleanStop));
+        && !member.notes.iter().any(|note| matches!(note, Note::CleanStop));
     if prepared.member_initialized
         && quarantine.is_none()
         && !member.cluster.is_shadow()
@@ -187,7 +190,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         let checked = corruption::check_before_start(&peers, &member.cluster, &member.store, config.request_timeout());
         checked.await.map_err(RunError::Corrupt)?;
     }
-    Ok(Some(Opened {
+    Ok(Ok(Opened {
         files,
         unconfirmed: Unconfirmed::new(&disk, &member_config),
         quarantine,
@@ -198,6 +201,25 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Op
         peers,
         member,
     }))
+}
+
+/// Logs what bootstrap found in the data directory, and what it did about it.
+fn log_notes(notes: &[Note]) {
+    for note in notes {
+        match note {
+            Note::V2Keys(_) => log::warn(&note.to_string(), &[]),
+            _ => log::info(&note.to_string(), &[]),
+        }
+        if let Note::ForcedNewCluster { .. } = note {
+            log::warn(
+                "this member is now a cluster of its own: restart it without --force-new-cluster from now on. Never \
+                 start the other members with their old data directories; move those aside. Then, one member at a \
+                 time, add it again (etcdctl member add) and start it with an empty data directory and \
+                 --initial-cluster-state=existing",
+                &[],
+            );
+        }
+    }
 }
 
 /// With an absolute path, because an operator runs the commands that name these files in another directory.

@@ -227,7 +227,7 @@ impl Cluster {
             }
         }
         match entry {
-            Entry::Stored => {}
+            Entry::Stored | Entry::Unsalvaged => {}
             Entry::Form { .. } => self.reach("a member formed a cluster with --auto-join"),
             Entry::Join(_) => self.reach("a member that had lost its data joined under a new ID"),
         }

@@ -8,7 +8,7 @@ use api::pb::etcdserverpb as pb;
 use member::bootstrap::offline::OfflineApplier;
 use member::bootstrap::{Config, Note};
 use member::internal::assessment::{Assessment, Plan, Source, rollback_warning};
-use member::internal::lifecycle::{Event, Storage, Task};
+use member::internal::lifecycle::{Entry, Event, Storage, Task, corruption_to_salvage};
 use member::propose::Body;
 use world::Disk;
 use world::sim::{Fault, SimDisk};
@@ -315,4 +315,50 @@ fn a_newer_snap_file_reveals_a_rollback() {
             .unwrap_err()
             .contains("the missing database had applied")
     );
+}
+
+/// Changes the value of this put in every page that has it.
+fn with_corrupt_value(number: usize) -> SimDisk {
+    let (_, mut state) = older_and_newer();
+    let (bytes, key) = (state.get_mut(&config().db_path()).unwrap(), key(number));
+    for at in 0..bytes.len() {
+        if bytes[at..].starts_with(key.as_bytes()) {
+            bytes[at + 100] ^= 1;
+        }
+    }
+    disk_with(&state)
+}
+
+fn corruption(disk: &SimDisk, entry: &Entry) -> Option<String> {
+    let opened = member::bootstrap::open(&disk.dyn_disk(), &config(), Duration::ZERO, 2 << 20).unwrap();
+    corruption_to_salvage(entry, &opened, &config().repair_files(&disk.dyn_disk()))
+}
+
+#[test]
+fn a_corrupt_value_of_the_last_commit_is_salvaged_before_the_only_member_runs() {
+    let disk = with_corrupt_value(44);
+    assert!(corruption(&disk, &Entry::Stored).is_some());
+    salvage(&disk).unwrap();
+    assert_eq!(corruption(&disk, &Entry::Stored), None);
+    assert_eq!(started(&disk), Ok(REVISION));
+}
+
+#[test]
+fn a_corrupt_value_of_both_commits_is_not_salvaged_even_after_a_rewrite_of_the_checksums() {
+    let disk = with_corrupt_value(20);
+    for _ in 0..3 {
+        assert!(corruption(&disk, &Entry::Stored).is_some());
+        assert!(salvage(&disk).unwrap_err().contains("no intact commit"));
+    }
+    assert_eq!(corruption(&disk, &Entry::Unsalvaged), None);
+}
+
+#[test]
+fn the_only_member_does_not_start_empty_beside_its_snap_files() {
+    let (_, mut state) = older_and_newer();
+    state.retain(|path, _| *path != config().db_path() && !path.starts_with(config().wal_dir()));
+    let error = started(&disk_with(&state)).unwrap_err();
+    assert!(error.contains("move /data/member/snap aside"), "{error}");
+    state.retain(|path, _| !path.starts_with(config().snap_dir()));
+    assert_eq!(started(&disk_with(&state)), Ok(1));
 }

@@ -11,6 +11,8 @@ use crate::bootstrap::database::{self, Database};
 use crate::bootstrap::{Config, OpenError};
 use crate::cluster::State;
 
+pub(super) const DIFFERS: &str = "it differs from this member's checksums";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// `member/snap/db`.
@@ -45,6 +47,8 @@ pub struct Base {
     pub members: State,
     /// Why it is not trusted: it differs from its checksums, or its member is quarantined.
     pub doubt: Option<String>,
+    /// A member would start on it in quarantine.
+    pub(crate) has_corrupt_revision: bool,
     /// It is too old for its WAL, so the two may be of different histories.
     pub(super) is_outdated: bool,
     /// It is outdated, and no checksum tells which history it has.
@@ -59,6 +63,7 @@ impl Base {
             revision: 1,
             members: State::default(),
             doubt: None,
+            has_corrupt_revision: false,
             is_outdated: false,
             is_unconfirmed: false,
         }
@@ -91,12 +96,18 @@ impl Base {
                 revision,
                 members,
                 doubt: backend.damage(),
+                has_corrupt_revision: backend.damage().is_some(),
                 is_outdated: false,
                 is_unconfirmed: false,
             })
         };
         if matches!(source, Source::Received(_)) {
             return separate_damage(load(None));
+        }
+        // A rewritten checksum file describes only the last commit, so the load would not compare this one with it.
+        if source == Source::Previous && is_confirmed(&disk, config, &path) == Some(false) {
+            let doubt = Some(DIFFERS.to_owned());
+            return Ok(separate_damage(load(None))?.map(|base| Base { doubt, ..base }));
         }
         let recorded = config.repair_files(&disk).quarantine().map_err(config.disk_error())?;
         let recorded = recorded

@@ -152,7 +152,7 @@ impl Assessment {
             stored.is_outdated = true;
             match base::is_confirmed(disk, config, &config.db_path()) {
                 Some(true) => {}
-                Some(false) => stored.doubt = Some("it differs from this member's checksums".to_owned()),
+                Some(false) => stored.doubt = Some(base::DIFFERS.to_owned()),
                 None => stored.is_unconfirmed = true,
             }
             // Its previous commit is even older, and has not been compared.

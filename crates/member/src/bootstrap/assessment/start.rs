@@ -53,7 +53,20 @@ pub(in crate::bootstrap) fn examine(
 
 fn check_is_new(disk: &DynDisk, config: &Config, applied: u64) -> Result<(), OpenError> {
     if applied == 0 {
-        return Ok(());
+        // Other members would notice that this one has run before.
+        let is_alone = !config.join_existing && config.initial_cluster.iter().all(|(name, _)| *name == config.name);
+        let index = named_snapshot(disk, config)?.index();
+        if !is_alone || index == 0 {
+            return Ok(());
+        }
+        return lost(
+            Evidence::Wal,
+            format!(
+                "both the database and the WAL are missing, but a .snap file in {dir} shows that this member had data up \
+                 to Raft index {index}. To begin without data, move {dir} aside",
+                dir = config.snap_dir().display(),
+            ),
+        );
     }
     create::check_wal_dir(disk, config)?;
     lost(

@@ -74,7 +74,7 @@ impl Files {
             return Err(OpenError::Refused(format!(
                 "this data directory is the result of etcdutl recover, and an earlier start found that the old cluster \
                  still has a leader. If that cluster is now down for good, run `{}`, and start again",
-                self.removal_command(REFUSED)
+                self.retry_command()
             )));
         }
         let lineage = self.lineage().map_err(|error| {
@@ -108,6 +108,11 @@ impl Files {
     /// this member would then stop them.
     pub fn record_refused(&self) -> io::Result<()> {
         self.write(REFUSED, &[])
+    }
+
+    /// Allows another attempt after [`Files::record_refused`].
+    pub fn retry_command(&self) -> String {
+        self.removal_command(REFUSED)
     }
 
     pub(crate) fn is_superseded(&self) -> io::Result<bool> {

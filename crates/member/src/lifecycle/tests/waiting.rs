@@ -76,3 +76,12 @@ fn a_member_that_is_damaged_again_waits_for_an_operator_and_writes_nothing() {
         assert_eq!(action.is_some(), since_last_repair.is_none(), "{action:?}");
     }
 }
+
+#[test]
+fn a_member_with_a_corrupt_revision_starts_whether_or_not_it_is_salvaged() {
+    for (result, entry) in [(Ok(String::new()), Entry::Stored), (Err(String::new()), Entry::Unsalvaged)] {
+        let mut lifecycle = starting();
+        assert_eq!(lifecycle.feed(LATER, Event::Corrupt(String::new())), Action::Store(Task::Salvage));
+        assert_eq!(lifecycle.feed(LATER, Event::Salvaged(result)), Action::Start(entry));
+    }
+}
