@@ -8,6 +8,10 @@ pub mod assessment {
     pub use crate::bootstrap::assessment::*;
 }
 
+pub mod budget {
+    pub use crate::maintenance::budget::*;
+}
+
 pub mod lease_call {
     pub use crate::lease_call::*;
 }

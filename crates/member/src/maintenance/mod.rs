@@ -1,5 +1,6 @@
 //! The policies of background maintenance: when to compact, to defragment, and to raise a corruption alarm.
 
+pub(crate) mod budget;
 pub mod commits;
 pub mod compaction;
 pub mod corruption;

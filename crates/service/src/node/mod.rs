@@ -4,6 +4,7 @@
 //! writes a file.
 
 mod audit;
+mod budget;
 mod callers;
 mod committer;
 mod condition;
@@ -32,9 +33,10 @@ use config::internal::Feature;
 use member::admission::gate::WriteGate;
 use member::driver::ApplyCommand;
 use member::handles::Handles;
+use member::internal::budget::Budget;
 use member::limits::{MAX_UNAPPLIED, MAX_UNAPPLIED_URGENT};
 use member::propose::{RequestIds, Waiters};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use recorder::Recorder;
 use telemetry::metrics::{Counter, Metrics};
@@ -132,6 +134,7 @@ pub struct Node {
     tracer: OnceLock<Tracer>,
     backup: OnceLock<Box<dyn BackupControl>>,
 
+    budget: Mutex<Budget>,
     condition: condition::Condition,
     leadership: Leadership,
     learner_limit: LearnerLimit,
@@ -215,6 +218,7 @@ impl Node {
             transport: RwLock::default(),
             tracer: OnceLock::new(),
             backup: OnceLock::new(),
+            budget: Mutex::default(),
             condition: condition::Condition::default(),
             leadership: Leadership::default(),
             learner_limit: LearnerLimit {

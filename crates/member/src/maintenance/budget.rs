@@ -1,0 +1,93 @@
+//! The one budget of all background work: compaction, defragmentation, scrubbing, snapshots and the checksum rewrite.
+//!
+//! A job works in small slices, and pauses after each. The unit of the budget is a slice's elapsed time. That includes
+//! its waits for the disk and for a core, so a job slows down whichever of the two is scarce, and no setting has to
+//! describe the hardware.
+//!
+//! Invariants:
+//!
+//! - While the member serves requests, the routine jobs together work for at most a quarter of the time.
+//! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`].
+
+use std::time::Duration;
+
+/// One stalled slice says little about the next.
+pub const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// A member without requests for this long is idle.
+const IDLE_AFTER: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// Nothing depends on the job, so it spares even an idle member's disk, which others may share.
+    Deferrable,
+    Routine,
+    /// A caller or a member waits for the job, or it frees space that is running out.
+    Hurried,
+}
+
+#[derive(Debug, Default)]
+pub struct Budget {
+    /// When the pauses of all slices so far will have passed.
+    paid_at: Duration,
+    activity: u64,
+    serves_until: Duration,
+}
+
+impl Budget {
+    /// Returns the pause after a slice that has just ended. `activity` is a count that grows with each request.
+    pub fn charge(&mut self, now: Duration, took: Duration, urgency: Urgency, activity: u64) -> Duration {
+        if std::mem::replace(&mut self.activity, activity) != activity {
+            self.serves_until = now + IDLE_AFTER;
+        }
+        let is_serving = now < self.serves_until;
+        if is_serving {
+            let began = now.saturating_sub(took);
+            self.paid_at = (self.paid_at.max(began) + 4 * took).min(now + MAX_PAUSE);
+        }
+        let owed = self.paid_at.saturating_sub(now);
+        let pause = match urgency {
+            Urgency::Deferrable => owed.max(9 * took),
+            _ if !is_serving => Duration::ZERO,
+            Urgency::Routine => owed,
+            Urgency::Hurried => took / 4,
+        };
+        pause.min(MAX_PAUSE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLICE: Duration = Duration::from_millis(10);
+
+    /// The percentage of 100 seconds for which each job works.
+    fn shares<const N: usize>(jobs: [Urgency; N], is_serving: bool) -> [u32; N] {
+        let (mut budget, mut ends, mut slices) = (Budget::default(), [SLICE; N], [0; N]);
+        for activity in 1.. {
+            let job = (0..N).min_by_key(|job| ends[*job]).unwrap();
+            if ends[job] > Duration::from_secs(100) {
+                break;
+            }
+            slices[job] += 1;
+            ends[job] += budget.charge(ends[job], SLICE, jobs[job], activity * u64::from(is_serving)) + SLICE;
+        }
+        slices.map(|count| (count + 40) / 100)
+    }
+
+    #[test]
+    fn routine_jobs_share_a_quarter_of_a_serving_members_time() {
+        assert_eq!(shares([Urgency::Routine], true), [25]);
+        assert_eq!(shares([Urgency::Routine; 5], true), [5; 5]);
+    }
+
+    #[test]
+    fn only_a_deferrable_job_pauses_on_an_idle_member() {
+        assert_eq!(shares([Urgency::Routine, Urgency::Deferrable], false), [100, 10]);
+    }
+
+    #[test]
+    fn a_hurried_job_comes_first_and_starves_no_other() {
+        assert_eq!(shares([Urgency::Hurried, Urgency::Routine, Urgency::Deferrable], true), [80, 1, 1]);
+    }
+}
