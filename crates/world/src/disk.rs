@@ -213,6 +213,12 @@ pub trait Map: Send + Sync + 'static {
     fn is_cached(&self, _offset: usize) -> bool {
         false
     }
+
+    /// Whether the whole range was in memory a moment ago. It is cheap enough for each page of a lookup.
+    #[doc(hidden)]
+    fn is_warm(&self, _bytes: Range<usize>) -> bool {
+        true
+    }
 }
 
 /// Whether the disk itself has failed, as opposed to a lack of space or of permission.

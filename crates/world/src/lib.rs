@@ -4,6 +4,7 @@
 //! implementation, and the only code that maps files. `sim` is an in-memory disk that can lose or tear unsynced writes,
 //! and corrupt data. Neither interprets file contents.
 
+mod cold;
 mod deprecated;
 mod disk;
 pub mod fail;

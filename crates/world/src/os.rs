@@ -4,6 +4,7 @@
 mod delalloc;
 pub(crate) mod kill_timer;
 pub(crate) mod read_errors;
+mod residency;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -319,6 +320,7 @@ impl DiskFile for OsFile {
         Ok(Arc::new(OsMap {
             address: address.cast(),
             len,
+            residency: residency::Residency::new(),
             registration: read_errors::Registration::new(&self.unreadable, address as usize, len),
         }))
     }
@@ -331,6 +333,7 @@ impl DiskFile for OsFile {
 struct OsMap {
     address: *const u8,
     len: usize,
+    residency: residency::Residency,
     registration: Option<read_errors::Registration>,
 }
 
@@ -369,10 +372,11 @@ impl Map for OsMap {
 
     fn is_cached(&self, offset: usize) -> bool {
         assert!(offset < self.len, "the offset is outside the map");
-        let (page, mut state) = (offset - offset % rustix::param::page_size(), 0);
-        // SAFETY: the page is inside the mapping (asserted), and the call writes one byte for it.
-        let result = unsafe { libc::mincore(self.address.add(page).cast_mut().cast(), 1, &raw mut state) };
-        result == 0 && state & 1 == 1
+        self.is_warm(offset..offset + 1)
+    }
+
+    fn is_warm(&self, bytes: Range<usize>) -> bool {
+        self.residency.contains(self.address.addr()..self.address.addr() + self.len, bytes)
     }
 }
 

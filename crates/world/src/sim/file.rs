@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::page_cache::PageCache;
 use super::region::{RESERVED, Region};
 use super::{Outcome, SECTOR, SimDisk};
 use crate::{DiskFile, Map};
@@ -60,6 +61,7 @@ pub(super) enum FileOp {
 
 pub(super) struct FileNode {
     pub(super) id: u64,
+    pub(super) page_cache: PageCache,
     bytes: Region,
     len: AtomicU64,
     state: Mutex<FileState>,
@@ -84,6 +86,7 @@ impl FileNode {
     pub(super) fn new(id: u64, path: PathBuf, mode: u32) -> io::Result<FileNode> {
         Ok(FileNode {
             id,
+            page_cache: PageCache::default(),
             bytes: Region::new()?,
             len: AtomicU64::new(0),
             state: Mutex::new(FileState {
@@ -336,6 +339,9 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.node
+            .page_cache
+            .write(offset as usize..(offset as usize).saturating_add(buf.len()));
         self.must_be_writable()?;
         let end = offset.checked_add(buf.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
         self.node.check_end(end)?;
@@ -492,9 +498,16 @@ impl Map for SimMap {
             self.node.path().display(),
             self.node.len()
         );
+        self.node.page_cache.read(offset..offset + len);
         // SAFETY: the caller guarantees that nothing writes to the range.
         unsafe { self.node.bytes.slice(offset, len) }
     }
 
-    fn read_ahead(&self, _bytes: std::ops::Range<usize>) {}
+    fn read_ahead(&self, bytes: std::ops::Range<usize>) {
+        self.node.page_cache.prefetch(bytes);
+    }
+
+    fn is_warm(&self, bytes: std::ops::Range<usize>) -> bool {
+        self.node.page_cache.is_warm(bytes)
+    }
 }

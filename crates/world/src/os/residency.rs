@@ -1,0 +1,61 @@
+//! Remembers for a moment which pages of a map are in the page cache, because a `mincore` call for each page would cost
+//! more than the lookup that needs it.
+
+use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// One call covers this many pages.
+const BLOCK_PAGES: usize = 32;
+const SLOTS: usize = 8192;
+/// A result is valid for at most the inverse of this, in seconds.
+const PERIODS_PER_SECOND: u64 = 4;
+
+pub(super) struct Residency {
+    /// The low half has a bit for each page of a block. The high half names the block and the period.
+    slots: Box<[AtomicU64]>,
+    page_shift: u32,
+}
+
+impl Residency {
+    pub fn new() -> Residency {
+        Residency {
+            slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            page_shift: rustix::param::page_size().ilog2(),
+        }
+    }
+
+    /// `map` is the address range of the mapping, and `bytes` a range of offsets in it.
+    pub fn contains(&self, map: Range<usize>, bytes: Range<usize>) -> bool {
+        let period = current_period() & 0xffff;
+        (bytes.start >> self.page_shift..=bytes.end.saturating_sub(1) >> self.page_shift).all(|page| {
+            let (block, bit) = (page / BLOCK_PAGES, 1 << (page % BLOCK_PAGES));
+            let (slot, tag) = (&self.slots[block % SLOTS], ((block / SLOTS) as u64) << 16 | period);
+            let mut known = slot.load(Relaxed);
+            // A cold page is asked about again, because it may have been read since.
+            if known >> 32 != tag || known & bit == 0 {
+                known = tag << 32 | self.ask(&map, block);
+                slot.store(known, Relaxed);
+            }
+            known & bit != 0
+        })
+    }
+
+    /// If the call fails, no page counts as cached.
+    fn ask(&self, map: &Range<usize>, block: usize) -> u64 {
+        let block_bytes = BLOCK_PAGES << self.page_shift;
+        let (start, mut states) = (map.start + block * block_bytes, [0_u8; BLOCK_PAGES]);
+        let len = block_bytes.min(map.end.saturating_sub(start));
+        // SAFETY: the call reads no memory, and writes one byte for each page, which is at most `BLOCK_PAGES`.
+        unsafe { libc::mincore(std::ptr::without_provenance_mut(start), len, states.as_mut_ptr()) };
+        states.iter().rev().fold(0, |bits, state| bits << 1 | u64::from(state & 1))
+    }
+}
+
+/// The coarse clock takes a few nanoseconds.
+fn current_period() -> u64 {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes `now`.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now) };
+    now.tv_sec as u64 * PERIODS_PER_SECOND + now.tv_nsec as u64 / (1_000_000_000 / PERIODS_PER_SECOND)
+}
