@@ -55,6 +55,11 @@ impl Map for ColdMap {
         unsafe { self.map.slice(offset, len) }
     }
 
+    fn is_warm(&self, bytes: Range<usize>) -> bool {
+        let is_read = |page| self.prefetched.lock().contains(&page) || self.missed.lock().contains(&page);
+        (bytes.start / PAGE..bytes.end / PAGE).all(is_read)
+    }
+
     fn read_ahead(&self, bytes: Range<usize>) {
         self.prefetched.lock().extend(bytes.start / PAGE..bytes.end / PAGE);
     }

@@ -38,7 +38,8 @@ impl<'t> Cursor<'t> {
             stack: Vec::with_capacity(6),
             direction: Direction::Forward,
             entered: 0,
-            read_ahead_from: READAHEAD_AFTER_PAGES,
+            // Readahead itself waits for branch pages.
+            read_ahead_from: if bucket.is_warm_only { u64::MAX } else { READAHEAD_AFTER_PAGES },
             at_bucket: false,
         }
     }
@@ -177,7 +178,7 @@ impl<'t> Cursor<'t> {
         if self.entered >= self.read_ahead_from && self.direction == Direction::Forward {
             self.read_ahead();
         }
-        let child = version.node(child)?;
+        let child = self.bucket.node(child)?;
         self.push(child);
         Ok(())
     }

@@ -13,6 +13,7 @@ struct Inner {
     path: PathBuf,
     page: u64,
     fault: PageFault,
+    is_cold: bool,
 }
 
 impl PageError {
@@ -22,7 +23,21 @@ impl PageError {
             path: path.to_owned(),
             page,
             fault,
+            is_cold: false,
         }))
+    }
+
+    #[cold]
+    pub(crate) fn cold(path: &std::path::Path, page: u64) -> PageError {
+        let mut error = PageError::new(path, page, PageFault::Other("is not in memory".to_owned()));
+        error.0.is_cold = true;
+        error
+    }
+
+    /// Whether this is no corruption: a [`crate::Bucket::warm_only`] lookup would have had to wait for the disk.
+    #[doc(hidden)]
+    pub fn is_cold(&self) -> bool {
+        self.0.is_cold
     }
 
     /// The page ID. Multiply by the page size for the file offset.

@@ -1,5 +1,6 @@
 //! For Quorate's other crates only. No release promises these items.
 
 pub use crate::label::Label;
+pub use crate::leaves::{Leaves, Place, leaf_bytes};
 pub use crate::previous::previous_commit;
-pub use crate::readahead::Leaves;
+pub use crate::survey::{Survey, certain_len};

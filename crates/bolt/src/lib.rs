@@ -38,6 +38,7 @@ mod image;
 #[doc(hidden)]
 pub mod internal;
 mod label;
+mod leaves;
 mod merge;
 mod meta;
 mod occupants;
@@ -50,6 +51,7 @@ mod reclaim;
 mod spill;
 mod split;
 mod stats;
+mod survey;
 mod tree;
 mod used;
 mod version;

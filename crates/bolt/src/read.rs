@@ -32,6 +32,7 @@ impl ReadTx {
             version: &self.version,
             root: Root::Page(meta.root),
             sequence: meta.root_sequence,
+            is_warm_only: false,
         }
     }
 
@@ -95,6 +96,7 @@ pub struct Bucket<'t> {
     pub(crate) version: &'t Version,
     pub(crate) root: Root<'t>,
     sequence: u64,
+    pub(crate) is_warm_only: bool,
 }
 
 impl<'t> Bucket<'t> {
@@ -115,11 +117,7 @@ impl<'t> Bucket<'t> {
         match self.find(name)? {
             Some((node, leaf)) if leaf.is_bucket() => {
                 let (root, sequence) = self.version.bucket_root(node.id, leaf.value)?;
-                Ok(Some(Bucket {
-                    version: self.version,
-                    root,
-                    sequence,
-                }))
+                Ok(Some(Bucket { root, sequence, ..*self }))
             }
             _ => Ok(None),
         }
@@ -159,9 +157,26 @@ impl<'t> Bucket<'t> {
         }
     }
 
+    /// With `true`, lookups and cursors fail at a page that is not in memory ([`PageError::is_cold`]), also in nested
+    /// buckets.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warm_only(self, is_warm_only: bool) -> Bucket<'t> {
+        Bucket { is_warm_only, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn node(&self, id: u64) -> Result<NodeRef<'t>, PageError> {
+        if self.is_warm_only {
+            self.version.warm_node(id)
+        } else {
+            self.version.node(id)
+        }
+    }
+
     pub(crate) fn root_node(&self) -> Result<NodeRef<'t>, PageError> {
         match self.root {
-            Root::Page(id) => self.version.node(id),
+            Root::Page(id) => self.node(id),
             Root::Inline(node) => Ok(node),
         }
     }
@@ -183,7 +198,7 @@ impl<'t> Bucket<'t> {
                 return Err(self.version.element_fault(&node, 0));
             }
             let index = node.child_for(key).map_err(|index| self.version.element_fault(&node, index))?;
-            node = self.version.node(node.child(index))?;
+            node = self.node(node.child(index))?;
         }
         Err(self.version.cycle_fault(node.id, MAX_DEPTH as u64))
     }

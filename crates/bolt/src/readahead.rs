@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-use crate::Bucket;
-use crate::page::{MAX_DEPTH, NodeRef, PageId};
+use crate::page::{NodeRef, PageId};
 use crate::version::Version;
 
 /// How many children of a branch to prefetch ahead of the reader.
@@ -55,61 +54,6 @@ impl Version {
         if !pages.is_empty() {
             let offset = |id| id as usize * self.handle.page_size;
             self.map.read_ahead(offset(pages.start)..offset(pages.end));
-        }
-    }
-}
-
-/// Finds the leaves of a bucket without reading them.
-#[doc(hidden)]
-pub struct Leaves<'t> {
-    version: &'t Version,
-    root: PageId,
-    /// The number of branches above each leaf.
-    depth: usize,
-}
-
-impl<'t> Bucket<'t> {
-    /// `None` for an inline bucket, and for a corrupt one, which a lookup then reports.
-    #[doc(hidden)]
-    pub fn leaves(&self) -> Option<Leaves<'t>> {
-        let (version, root) = (self.version, self.root_page());
-        let mut node = version.node(root).ok()?;
-        for depth in 0..MAX_DEPTH {
-            if node.is_leaf {
-                return Some(Leaves { version, root, depth });
-            }
-            node = version.node(child_for(&node, &[])?).ok()?;
-        }
-        None
-    }
-}
-
-fn child_for(branch: &NodeRef<'_>, key: &[u8]) -> Option<PageId> {
-    if branch.is_leaf || branch.count == 0 {
-        return None;
-    }
-    Some(branch.child(branch.child_for(key).ok()?))
-}
-
-impl Leaves<'_> {
-    fn find(&self, key: &[u8]) -> Option<PageId> {
-        let leaf = (0..self.depth).try_fold(self.root, |id, _| child_for(&self.version.node(id).ok()?, key))?;
-        (leaf < self.version.meta.mark).then_some(leaf)
-    }
-
-    /// Whether a lookup of the key has to wait for the disk.
-    pub fn is_cold(&self, key: &[u8]) -> bool {
-        let page_size = self.version.handle.page_size;
-        self.find(key)
-            .is_some_and(|leaf| !self.version.map.is_cached(leaf as usize * page_size))
-    }
-
-    /// Prefetches the leaf of a key whose value has about this length. Only a leaf tells its own length, so this
-    /// allows a page for the value's neighbors.
-    pub fn prefetch(&self, key: &[u8], value_len: usize) {
-        let pages = 1 + ((value_len + self.version.handle.page_size / 2) / self.version.handle.page_size) as u64;
-        if let Some(leaf) = self.find(key) {
-            self.version.prefetch(leaf..leaf + pages);
         }
     }
 }

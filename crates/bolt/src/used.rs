@@ -90,10 +90,15 @@ fn reach_leaves(version: &Version, reached: &mut PageSet, root: PageId) -> Optio
 impl Db {
     /// The pages of the last commit, according to the freelist. It waits for an open write transaction.
     pub fn used_pages(&self) -> UsedPages {
+        self.used_pages_with_commit().1
+    }
+
+    pub(crate) fn used_pages_with_commit(&self) -> (ReadTx, UsedPages) {
         let writer = self.writer.lock();
-        let mut used = UsedPages::none(&self.begin_read());
+        let tx = self.begin_read();
+        let mut used = UsedPages::none(&tx);
         used.set(0..u64::MAX, true);
         writer.freelist.unused().for_each(|run| used.set(run.start..run.end(), false));
-        used
+        (tx, used)
     }
 }

@@ -1,5 +1,6 @@
 //! One committed state: its meta page, its memory map, and validated access to its pages.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -91,6 +92,27 @@ impl Version {
     pub fn node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
         let (header, data) = self.raw(id)?;
         self.node_of(id, &header, data)
+    }
+
+    #[inline]
+    pub fn is_warm(&self, pages: Range<PageId>) -> bool {
+        let offset = |id| id as usize * self.handle.page_size;
+        self.map.is_warm(offset(pages.start)..offset(pages.end))
+    }
+
+    /// As [`Version::node`], but fails instead of waiting for the disk.
+    #[inline]
+    pub fn warm_node(&self, id: PageId) -> Result<NodeRef<'_>, PageError> {
+        // `node` reports a page beyond the mark.
+        let is_warm = |len: u64| len > self.meta.mark.saturating_sub(id) || self.is_warm(id..id + len);
+        let is_overflow_warm = || {
+            let overflow = Header::decode(self.bytes(id as usize * self.handle.page_size, HEADER)).overflow;
+            overflow == 0 || is_warm(1 + u64::from(overflow))
+        };
+        if (2..self.meta.mark).contains(&id) && !(is_warm(1) && is_overflow_warm()) {
+            return Err(PageError::cold(&self.handle.path, id));
+        }
+        self.node(id)
     }
 
     /// As [`Version::node`], from the result of [`Version::raw`].

@@ -163,6 +163,15 @@ impl<'db> WriteTx<'db> {
         }
     }
 
+    /// Deletes all keys of the leaf for `key` without reading it. A [`crate::internal::Survey`] must have proved that
+    /// it has these pages.
+    #[doc(hidden)]
+    pub fn delete_leaf(&mut self, bucket: BucketId, key: &[u8], pages: std::ops::Range<u64>) -> Result<(), TxError> {
+        let at = self.bucket_index(bucket);
+        self.buckets[at].dirty = true;
+        Ok(self.tree.empty_unread(&mut self.buckets[at].root, key, pages)?)
+    }
+
     /// The value as this transaction sees it.
     pub fn get(&self, bucket: BucketId, key: &[u8]) -> Result<Option<&[u8]>, TxError> {
         let at = self.bucket_index(bucket);
