@@ -4,6 +4,7 @@ use api::{RaftIndex, Revision, Term};
 use bytes::Bytes;
 
 use crate::Bucket;
+use crate::removal::ProvenLeaf;
 
 /// A key in the `key` bucket: a revision and a tombstone flag.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -60,6 +61,8 @@ pub(crate) struct SmallOp {
 pub struct Batch {
     pub(crate) puts: Vec<RevisionPut>,
     pub(crate) deletes: Vec<RevisionKey>,
+    /// Leaves that `deletes` empties.
+    pub(crate) unread_leaves: Vec<ProvenLeaf>,
     pub(crate) small: Vec<SmallOp>,
     pub(crate) applied: Option<(RaftIndex, Term)>,
 }

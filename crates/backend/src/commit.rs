@@ -11,7 +11,8 @@ use world::fail;
 
 use crate::checksums::{Checks, Entry, Position, Sums, small_sum};
 use crate::pending::{Epoch, EpochView};
-use crate::{BackendError, Bucket, Shared, Slot, Stage, schema};
+use crate::removal::free_unread;
+use crate::{BackendError, Bucket, ReadView, Shared, Slot, Stage, schema};
 
 /// The page fill factor of the `key` bucket. It is high because new keys are always appended.
 const KEY_FILL: f32 = 0.9;
@@ -147,6 +148,10 @@ fn write(
     fail::point("afterStartDBTxn");
     let mut small = 0;
     write_small(&mut tx, sealed, &mut small)?;
+    if sealed.unread_leaves().next().is_some() {
+        let keys = bucket_of(&mut tx, Bucket::Key)?;
+        free_unread(&mut tx, keys, &ReadView::new(shared.state.load_full()), sealed)?;
+    }
     write_revisions(&mut tx, sealed)?;
     fail::point("commitBeforePreCommitHook");
     write_applied(&mut tx, sealed, &mut small)?;

@@ -4,3 +4,4 @@ pub use bolt::internal::previous_commit;
 
 pub use crate::checksums::testimony::{confirms, last_consistent_index};
 pub use crate::checksums::{DiskCheck, Record, unverified_marker};
+pub use crate::removal::{Removal, Scope};

@@ -1,6 +1,9 @@
 //! Lookups of revisions in the `key` bucket of one view.
 
+use world::internal::cold;
+
 use crate::checksums::{self, Position};
+use crate::leaves::{Fetcher, Leaf};
 use crate::{BackendError, ReadView, RecordSum, RevisionKey, Value};
 
 /// Reads bucket `key` of one view.
@@ -15,8 +18,36 @@ impl<'v> KeyReader<'v> {
         if let Some(found) = self.find_pending(key) {
             return Ok(found);
         }
-        let value = key.with_bytes(|bytes| self.bucket.get(bytes));
-        self.checked(key, value, &mut None)
+        self.checked(key, self.look_up(key, || _ = self.prefetch_group([key])), &mut None)
+    }
+
+    /// Calls `fetch` before it waits for the disk.
+    fn look_up(&self, key: RevisionKey, fetch: impl FnOnce()) -> Result<Option<&'v [u8]>, bolt::PageError> {
+        key.with_bytes(|bytes| match self.bucket.warm_only(true).get(bytes) {
+            Err(error) if error.is_cold() && cold::may_wait() => {
+                fetch();
+                // Without checksums, only the leaf's first page tells its length.
+                self.bucket.prefetch(bytes);
+                self.bucket.get(bytes)
+            }
+            found => found,
+        })
+    }
+
+    /// Whether reading this revision would wait for the disk.
+    #[doc(hidden)]
+    pub fn is_cold(&self, key: RevisionKey) -> bool {
+        self.find_pending(key).is_none() && key.with_bytes(|key| self.bucket.warm_only(true).get(key)).is_err()
+    }
+
+    /// The length of a revision's value, if that is known without the file.
+    #[doc(hidden)]
+    pub fn value_len(&self, key: RevisionKey) -> Option<usize> {
+        if let Some(pending) = self.find_pending(key) {
+            return Some(pending?.as_slice().len());
+        }
+        let entry = self.view.checks()?.sums.table.from(Position::of(key)).next();
+        (entry.filter(|entry| entry.position.key() == key)?.len as usize).checked_sub(key.with_bytes(<[u8]>::len))
     }
 
     /// Whether a lookup finds this revision in the file, intact or not, so that a commit can delete it.
@@ -33,9 +64,6 @@ impl<'v> KeyReader<'v> {
         after: &mut Option<checksums::Entries<'v>>,
     ) -> Result<Option<Value<'v>>, BackendError> {
         let value = value.map_err(|error| self.view.damaged(error))?;
-        if value.is_some_and(|value| value.len() > MAX_UNPREFETCHED_BYTES) {
-            key.with_bytes(|key| self.bucket.prefetch(key));
-        }
         if let Some(checks) = self.view.checks() {
             let position = Position::of(key);
             let is_wanted = |entry: &&checksums::Entry| entry.position == position;
@@ -60,34 +88,39 @@ impl<'v> KeyReader<'v> {
         view.deleted(key).then_some(None)
     }
 
-    /// Starts reading these revisions from the disk, if a sample shows that they are not in memory. Lookups would read
-    /// a page at a time, which on a network disk yields a few MB/s.
+    /// Starts reading the first of these revisions that are not in memory.
     #[doc(hidden)]
-    pub fn prefetch(&self, keys: impl ExactSizeIterator<Item = RevisionKey> + Clone) {
-        if keys.len() < PREFETCH_SAMPLE_STEP {
-            return;
+    pub fn prefetch(&self, keys: impl Iterator<Item = RevisionKey>) {
+        self.prefetch_group(keys);
+    }
+
+    /// Returns the last revision that the group covers.
+    fn prefetch_group(&self, keys: impl IntoIterator<Item = RevisionKey>) -> Option<RevisionKey> {
+        if !cold::may_wait() {
+            return None;
         }
-        let Some(leaves) = self.bucket.leaves() else { return };
-        let mut sample = keys.clone().step_by(PREFETCH_SAMPLE_STEP);
-        if !sample.any(|key| key.with_bytes(|key| leaves.is_cold(key))) {
-            return;
+        let (mut fetcher, mut last, mut leaf) = (Fetcher::new(*self)?, None, None::<Leaf>);
+        for key in keys.into_iter().take(GROUP_REVISIONS) {
+            if !leaf.as_ref().is_some_and(|leaf| leaf.covers(key)) {
+                if fetcher.has_reached(GROUP_REQUESTS) {
+                    break;
+                }
+                let Some((found, pages)) = fetcher.find(key) else { break };
+                fetcher.add(pages);
+                leaf = Some(found);
+            }
+            last = Some(key);
         }
-        for key in keys {
-            let entry = self
-                .view
-                .checks()
-                .and_then(|checks| checks.sums.table.from(Position::of(key)).next());
-            // A lookup prefetches the rest of a larger value, and a compaction does not need it.
-            let len = entry.map(|entry| entry.len as usize).filter(|len| *len <= MAX_UNPREFETCHED_BYTES);
-            key.with_bytes(|key| leaves.prefetch(key, len.unwrap_or(0)));
-        }
+        fetcher.start();
+        last
     }
 
     /// A reader for many lookups in ascending order.
     pub fn ascending(self) -> AscendingReader<'v> {
         AscendingReader {
             keys: self,
-            cursor: self.bucket.cursor(),
+            cursor: self.bucket.warm_only(true).cursor(),
+            prefetched_to: None,
             last: None,
             checksums: None,
         }
@@ -107,17 +140,13 @@ impl<'v> KeyReader<'v> {
     }
 }
 
-/// Above this size, a system call costs little beside the checksum of the value.
-const MAX_UNPREFETCHED_BYTES: usize = 16 << 10;
-
-/// A prefetch asks the kernel about one revision in this many.
-const PREFETCH_SAMPLE_STEP: usize = 16;
+/// The reads that one reader has in flight. With many more, a sync of the WAL would queue after them.
+const GROUP_REQUESTS: usize = 32;
+/// How far it looks for them.
+const GROUP_REVISIONS: usize = 1024;
 
 /// Within this distance, stepping the cursor forward is cheaper than a seek from the root.
 const MAX_FORWARD_STEPS: i64 = 8;
-
-/// A cursor that steps forward reads ahead, which is wasted on the rest of a record that is larger than this.
-const MAX_STEPPED_BYTES: u32 = 8 << 10;
 
 /// Reads the `key` bucket of one view. It is fastest in ascending order, because it finds a nearby revision from the
 /// previous one.
@@ -127,14 +156,31 @@ pub struct AscendingReader<'v> {
     /// The cursor's position.
     last: Option<RevisionKey>,
     checksums: Option<checksums::Entries<'v>>,
+    prefetched_to: Option<RevisionKey>,
 }
 
 impl<'v> AscendingReader<'v> {
     pub fn get(&mut self, key: RevisionKey) -> Result<Option<Value<'v>>, BackendError> {
+        self.get_before(key, std::iter::empty)
+    }
+
+    /// As [`AscendingReader::get`]. If the revision is cold, it is read together with some that the caller needs next.
+    #[doc(hidden)]
+    pub fn get_before<I: Iterator<Item = RevisionKey>>(
+        &mut self,
+        key: RevisionKey,
+        next: impl FnOnce() -> I,
+    ) -> Result<Option<Value<'v>>, BackendError> {
         if let Some(found) = self.keys.find_pending(key) {
             return Ok(found);
         }
-        let value = self.find(key);
+        let value = self.find_warm(key).unwrap_or_else(|| {
+            self.keys.look_up(key, || {
+                if self.prefetched_to < Some(key) {
+                    self.prefetched_to = self.keys.prefetch_group(std::iter::once(key).chain(next()));
+                }
+            })
+        });
         self.keys.checked(key, value, &mut self.checksums)
     }
 
@@ -144,16 +190,19 @@ impl<'v> AscendingReader<'v> {
         if let Some(found) = self.keys.find_pending(record.at) {
             return Ok(found);
         }
-        let value = if record.len > MAX_STEPPED_BYTES {
-            record.at.with_bytes(|key| self.keys.bucket.get(key))
-        } else {
-            self.find(record.at)
-        };
+        let value = self
+            .find_warm(record.at)
+            .unwrap_or_else(|| record.at.with_bytes(|key| self.keys.bucket.get(key)));
         let value = value.map_err(|error| self.keys.view.damaged(error))?;
         if let Some(checks) = self.keys.view.checks() {
             checks.compare_header(Position::of(record.at), value)?;
         }
         Ok(value.map(Value::Stored))
+    }
+
+    /// `None` if the cursor fails on its way, as at a cold page.
+    fn find_warm(&mut self, key: RevisionKey) -> Option<Result<Option<&'v [u8]>, bolt::PageError>> {
+        self.find(key).inspect_err(|_| self.last = None).ok().map(Ok)
     }
 
     fn find(&mut self, key: RevisionKey) -> Result<Option<&'v [u8]>, bolt::PageError> {

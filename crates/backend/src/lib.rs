@@ -26,9 +26,11 @@ mod error;
 #[doc(hidden)]
 pub mod internal;
 mod keys;
+mod leaves;
 mod open;
 mod pending;
 mod records;
+mod removal;
 pub mod schema;
 mod view;
 

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use api::Revision;
 
 use crate::checksums::{Position, record_sum};
+use crate::view::Visit;
 use crate::{BackendError, Bucket, ReadView, RevisionKey};
 
 /// Describes a record of the `key` bucket.
@@ -47,6 +48,28 @@ impl ReadView {
         let all = stored.chain(pending.map(|put| RecordSum::of(put.key, &put.value)));
         let inside = all.take_while(|record| record.at.revision < to);
         Ok(inside.filter(|record| !self.deleted(record.at)).take(limit).collect())
+    }
+
+    /// Visits the records with `from <= revision < to`. Unlike [`ReadView::scan`], it reads ahead from the first cold
+    /// one, so it suits a long scan that is made in short steps.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    #[doc(hidden)]
+    pub fn scan_history(&self, from: Revision, to: Revision, visit: Visit<'_>) -> Result<(), BackendError> {
+        let Some(checks) = self.checks() else {
+            return self.scan(Bucket::Key, &from.to_key(), &to.to_key(), visit);
+        };
+        let stored_from = |key| checks.sums.table.from(Position::of(key)).map(|entry| entry.position.key());
+        let (from, mut reader) = (RevisionKey::put(from), self.keys()?.ascending());
+        let pending = self.pending().rev().flat_map(|epoch| epoch.puts_from(from)).map(|put| put.key);
+        for key in stored_from(from).chain(pending).take_while(|key| key.revision < to) {
+            let value = reader.get_before(key, || stored_from(key))?;
+            if value.is_some_and(|value| key.with_bytes(|key| visit(key, value.as_slice())).is_break()) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn scan_sums(&self, from: Revision, to: Revision, limit: usize) -> Result<Vec<RecordSum>, BackendError> {

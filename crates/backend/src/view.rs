@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::{RaftIndex, Term};
 use bytes::Bytes;
+use world::internal::cold;
 
 use crate::checksums::{Checks, Position};
 use crate::pending::{Epoch, EpochView};
@@ -77,7 +78,8 @@ impl ReadView {
     }
 
     fn bucket(&self, bucket: Bucket) -> Result<bolt::Bucket<'_>, BackendError> {
-        let found = self.state.base.bucket(bucket.name()).map_err(|error| self.damaged(error))?;
+        let root = self.state.base.root().warm_only(!cold::may_wait());
+        let found = root.bucket(bucket.name()).map_err(|error| self.damaged(error))?;
         found.ok_or_else(|| self.damaged(BackendError::MissingBucket(bucket.title())))
     }
 
@@ -85,10 +87,14 @@ impl ReadView {
         self.state.checks.as_deref()
     }
 
-    /// Records a failed read of a database with checksums as damage.
+    /// Records a failed read of a database with checksums as damage, unless the page was only cold.
     #[cold]
     pub(crate) fn damaged(&self, error: impl Into<BackendError>) -> BackendError {
         match (self.checks(), error.into()) {
+            (_, BackendError::Page(error)) if error.is_cold() => {
+                cold::give_up();
+                error.into()
+            }
             (Some(checks), BackendError::Damaged(problem)) => checks.fail(problem),
             (Some(checks), error) => checks.fail(error),
             (None, error) => error,
