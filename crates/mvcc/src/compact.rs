@@ -4,19 +4,20 @@
 //! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
 //! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
 //!
-//! It looks up only the headers of the records that it deletes. The hash comes from the backend's checksums.
+//! The hash and the prefix sizes come from the key index and the backend's checksums, so neither needs the file.
 
 use std::sync::Arc;
 
 use api::Revision;
-use backend::{Backend, Batch, Bucket, KeyReader, RecordSum, schema};
+use backend::internal::{Removal, Scope};
+use backend::{Batch, Bucket, KeyReader, RecordSum, RevisionKey, schema};
 use world::fail;
 
 use crate::MvccError;
 use crate::hash::{HashKv, Hasher};
 use crate::index::{Compaction, KeepSet};
 use crate::kv::Kv;
-use crate::range::{Cursors, PREFETCH_RECORDS};
+use crate::range::Cursors;
 use crate::store::{Core, Store};
 use crate::usage::Sizes;
 
@@ -43,13 +44,8 @@ struct Rewrites {
 
 impl Rewrites {
     const PAGE_BYTES: u64 = 4096;
-    const MIN_LIMIT_BYTES: u64 = 512 << 10;
-
-    /// Three commits of this size grow the file by about 2%. Free pages do not raise the limit, because they can be too
-    /// scattered to hold large values.
-    fn limit(backend: &Backend) -> u64 {
-        (backend.size() / 128).max(Rewrites::MIN_LIMIT_BYTES)
-    }
+    /// The WAL's syncs also queue after a commit, so the limit does not grow with the file.
+    const LIMIT_BYTES: u64 = 512 << 10;
 
     fn keep(&mut self, record: &RecordSum) {
         self.kept_bytes += u64::from(record.len);
@@ -67,7 +63,7 @@ impl Rewrites {
 /// The result of [`CompactJob::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Call again after a pause (`--compaction-sleep-interval`, 10 ms by default).
+    /// Call again after a pause.
     More,
     /// The compaction is finished. The store keeps the hash if the previous compaction had finished when this one was
     /// scheduled.
@@ -91,12 +87,29 @@ pub struct CompactJob {
     has_keys: bool,
     rewrites: Rewrites,
     needs_commit: bool,
+    removal: Box<Removal>,
+    /// The obsolete puts whose size only their records tell. Sorted in the database phase.
+    unsized_puts: Vec<Revision>,
+}
+
+/// Records that are deleted together.
+struct Slice {
+    obsolete: Vec<RecordSum>,
+    /// Where the next slice begins, unless this is the last.
+    next: Option<Revision>,
+    hash: u32,
 }
 
 enum Phase {
     Waiting,
     Index(Compaction),
-    Database { keep: KeepSet, from: Revision, hash: u32 },
+    Database {
+        keep: KeepSet,
+        from: Revision,
+        hash: u32,
+    },
+    /// The leaves of a slice are being read.
+    Fetching(KeepSet, Slice),
     Done(HashKv),
 }
 
@@ -114,6 +127,8 @@ impl CompactJob {
             has_keys: false,
             rewrites: Rewrites::default(),
             needs_commit: false,
+            removal: Box::default(),
+            unsized_puts: Vec::new(),
         }
     }
 
@@ -136,7 +151,13 @@ impl CompactJob {
     /// others that wait for it.
     #[doc(hidden)]
     pub fn needs_commit(&self) -> bool {
-        self.needs_commit || self.core.backend.should_commit()
+        !self.is_within_slice() && (self.needs_commit || self.core.backend.should_commit())
+    }
+
+    /// Whether the last step has only read a part of what its slice needs from the disk.
+    #[doc(hidden)]
+    pub fn is_within_slice(&self) -> bool {
+        matches!(self.phase, Phase::Fetching(..))
     }
 
     /// Compacts the next slice. In the database phase, this appends a batch of deletes to the backend.
@@ -153,10 +174,11 @@ impl CompactJob {
             Phase::Waiting => {
                 self.cursors.pin_before(self.revision);
                 let compaction = self.core.index.start_compaction(self.revision);
-                self.index_slice(compaction);
+                self.index_slice(compaction)?;
             }
-            Phase::Index(compaction) => self.index_slice(compaction),
+            Phase::Index(compaction) => self.index_slice(compaction)?,
             Phase::Database { keep, from, hash } => self.database_slice(keep, from, hash)?,
+            Phase::Fetching(keep, slice) => self.remove(keep, slice)?,
             Phase::Done(hash) => self.phase = Phase::Done(hash),
         }
         Ok(match &self.phase {
@@ -165,9 +187,16 @@ impl CompactJob {
         })
     }
 
-    fn index_slice(&mut self, mut compaction: Compaction) {
-        let done = (0..INDEX_SLICES).any(|_| self.core.index.compact_step(&mut compaction, INDEX_SLICE_KEYS));
+    fn index_slice(&mut self, mut compaction: Compaction) -> Result<(), MvccError> {
+        let view = self.core.backend.view();
+        let keys = view.keys()?;
+        let done = (0..INDEX_SLICES).any(|_| {
+            let done = self.core.index.compact_step(&mut compaction, INDEX_SLICE_KEYS);
+            self.release_usage(keys, &compaction);
+            done
+        });
         self.phase = if done {
+            self.unsized_puts.sort_unstable();
             let keep = compaction.into_kept();
             Phase::Database {
                 hash: Hasher::new(self.previous, self.revision, &keep).value(),
@@ -177,6 +206,7 @@ impl CompactJob {
         } else {
             Phase::Index(compaction)
         };
+        Ok(())
     }
 
     fn database_slice(&mut self, keep: KeepSet, from: Revision, hash: u32) -> Result<(), MvccError> {
@@ -189,7 +219,6 @@ impl CompactJob {
         if std::mem::take(&mut self.needs_commit) {
             self.rewrites = Rewrites::default();
         }
-        let rewrite_limit = Rewrites::limit(&self.core.backend);
         for (count, record) in (1..).zip(&records) {
             hasher.add_sum(record);
             if keep.contains(record.at.revision) {
@@ -198,19 +227,30 @@ impl CompactJob {
             } else {
                 obsolete.push(*record);
                 self.rewrites.delete();
-                self.needs_commit = self.rewrites.bytes >= rewrite_limit;
+                self.needs_commit = self.rewrites.bytes >= Rewrites::LIMIT_BYTES;
             }
             if self.needs_commit || obsolete.len() == self.batch_limit || count == max_records {
                 next = Some(Revision::new(record.at.revision.main, record.at.revision.sub + 1));
                 break;
             }
         }
-        self.release_usage(view.keys()?, &obsolete)?;
-        let deletes: Vec<_> = obsolete.iter().map(|record| record.at).collect();
-        self.deleted += deletes.len() as u64;
         let hash = hasher.value();
-        let mut batch = Batch::new();
-        batch.delete_revisions(deletes);
+        self.remove(keep, Slice { obsolete, next, hash })
+    }
+
+    fn remove(&mut self, keep: KeepSet, slice: Slice) -> Result<(), MvccError> {
+        let scope = Scope {
+            kept: &keep.sorted,
+            end: Revision::new(self.revision + 1, 0),
+            read: &self.unsized_puts,
+        };
+        let Some(batch) = self.removal.step(&self.core.backend, &slice.obsolete, scope)? else {
+            self.phase = Phase::Fetching(keep, slice);
+            return Ok(());
+        };
+        let Slice { obsolete, next, hash } = slice;
+        self.release_unsized(self.core.backend.view().keys()?, &obsolete);
+        self.deleted += obsolete.len() as u64;
         match next {
             Some(from) => {
                 fail::point("compactBeforeCommitBatch");
@@ -223,26 +263,35 @@ impl CompactJob {
         Ok(())
     }
 
-    /// Subtracts records from the sizes of their prefixes, for which it has to read their keys.
-    fn release_usage(&self, keys: KeyReader<'_>, records: &[RecordSum]) -> Result<(), MvccError> {
-        let mut reader = keys.ascending();
-        for group in records.chunks(PREFETCH_RECORDS) {
-            keys.prefetch(group.iter().map(|record| record.at));
-            for record in group {
-                let stored = match reader.get_header(record) {
-                    // Deleting the record removes the damage. Its prefix is unknown, and counts it until the next startup.
-                    Err(_) if keys.is_stored(record.at) => continue,
-                    stored => stored?,
-                };
-                // Startup has parsed every older record, and the writer has encoded the others.
-                if let Some(stored) = stored
-                    && let Ok(kv) = Kv::parse(stored.as_slice())
-                {
-                    self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
-                }
+    /// Subtracts what the last index step has removed from the sizes of its prefixes.
+    fn release_usage(&mut self, keys: KeyReader<'_>, compaction: &Compaction) {
+        for (key, change, is_tombstone) in compaction.removed() {
+            let size = if is_tombstone {
+                Some(Kv { key, ..Kv::default() }.size())
+            } else {
+                let len = keys.value_len(RevisionKey::put(change.modified));
+                len.and_then(|len| self.core.lease_widths.size_of_put(key, change, len))
+            };
+            match size {
+                Some(size) => self.core.usage.lock().add(key, Sizes::of_compacted(size)),
+                None => self.unsized_puts.push(change.modified),
             }
         }
-        Ok(())
+    }
+
+    fn release_unsized(&self, keys: KeyReader<'_>, records: &[RecordSum]) {
+        let mut reader = keys.ascending();
+        for record in records
+            .iter()
+            .filter(|record| self.unsized_puts.binary_search(&record.at.revision).is_ok())
+        {
+            // The prefix of a corrupt record counts it until the next startup.
+            if let Ok(Some(stored)) = reader.get_header(record)
+                && let Ok(kv) = Kv::parse(stored.as_slice())
+            {
+                self.core.usage.lock().add(kv.key, Sizes::of_compacted(kv.size()));
+            }
+        }
     }
 
     fn finish(&mut self, mut batch: Batch, hash: u32) {

@@ -12,6 +12,7 @@
 //! | `store`, `range`, `stream`, `hash` | consistent reads |
 //! | `short` | reads that are cheap enough for a connection's thread |
 //! | `writer`, `txn` | writes, in Raft log order |
+//! | `foresight` | the stored pairs that a write is going to read |
 //! | `work` | operation counts for metrics |
 //! | `compact` | deleting compacted revisions |
 //! | `reclaimable` | estimating what a compaction would free |
@@ -25,6 +26,7 @@ mod compact;
 mod crc;
 mod deprecated;
 mod error;
+mod foresight;
 pub mod gosort;
 mod hash;
 pub mod index;

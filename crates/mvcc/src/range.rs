@@ -1,6 +1,7 @@
 //! Executes a Range request on a consistent view of the store. The result holds the key-value pairs as they are stored.
 
 mod cursor;
+mod packer;
 mod plan;
 mod result;
 
@@ -11,23 +12,16 @@ use api::Revision;
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use backend::{Batch, KeyReader, RevisionKey, Value};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::index::{KeyIndex, KeyRange, KeyRevision, Until};
 use crate::kv::{self, Kv};
 use crate::{MvccError, gosort};
+use packer::Packer;
 
 pub(crate) use cursor::Cursors;
 pub use cursor::{OpenRange, RangeCursor};
 pub use result::{CHUNK_BYTES, RangeResult};
-
-/// Stored pairs up to this size are copied into a shared buffer. Larger ones get their own allocation.
-const MAX_PACKED_PAIR_BYTES: usize = 4096;
-/// The maximum size of a shared buffer.
-const MAX_PACK_BYTES: usize = 64 * 1024;
-
-/// The records that are read from the disk at once. With many more, a sync of the WAL would queue after them.
-pub(crate) const PREFETCH_RECORDS: usize = 64;
 
 /// Whether the request filters by mod revision or create revision.
 pub(crate) fn has_filters(request: &RangeRequest) -> bool {
@@ -73,7 +67,7 @@ impl<'a> Reader<'a> {
     /// As [`Reader::range`], but stops copying pairs once they reach `max_bytes`. The remaining pairs are only
     /// measured.
     pub fn range_up_to(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResult, MvccError> {
-        let (found, mut result) = self.select(request)?;
+        let (found, mut result) = self.select(request, true)?;
         if max_bytes < usize::MAX && !request.keys_only {
             self.fetch_up_to(&found, max_bytes, &mut result)?;
         } else {
@@ -82,8 +76,17 @@ impl<'a> Reader<'a> {
         Ok(result)
     }
 
+    /// As [`Reader::range`], but `count` covers only the keys that were visited.
+    pub fn range_without_count(&self, request: &RangeRequest) -> Result<RangeResult, MvccError> {
+        let (found, result) = self.select(request, false)?;
+        Ok(RangeResult {
+            kvs: self.fetch(found, request.keys_only)?,
+            ..result
+        })
+    }
+
     /// Returns the keys of the response in order, and the result without its pairs.
-    fn select(&self, request: &RangeRequest) -> Result<(Vec<Match>, RangeResult), MvccError> {
+    fn select(&self, request: &RangeRequest, counts_all: bool) -> Result<(Vec<Match>, RangeResult), MvccError> {
         let at = self.resolve_revision(request.revision)?;
         let range = KeyRange::of(&request.key, &request.range_end);
         let mut result = RangeResult {
@@ -96,12 +99,12 @@ impl<'a> Reader<'a> {
         }
         let sort = Sort::of(request);
         let filters = has_filters(request);
-        let scan_limit = self.scan_limit(request).unwrap_or(0);
+        let scan_limit = Reader::scan_limit(request).unwrap_or(0);
         // The index can serve `keys_only`, except for a key with a lease or a sort by value. The lease ID and the value
         // are only in the stored pair.
         let from_index = request.keys_only && sort.target != SortTarget::Value;
         let mut found = self.find(range, at, scan_limit, from_index);
-        result.count = if scan_limit == 0 || found.len() < scan_limit {
+        result.count = if !counts_all || scan_limit == 0 || found.len() < scan_limit {
             found.len() as i64
         } else {
             self.count(range, at)
@@ -137,7 +140,7 @@ impl<'a> Reader<'a> {
     /// The maximum number of keys that the request visits, or `None` for the whole range. As in etcd, the scan stops at
     /// the limit only without filters, and without an explicit order other than ascending by key. One extra key
     /// determines `more`.
-    pub fn scan_limit(&self, request: &RangeRequest) -> Option<usize> {
+    pub fn scan_limit(request: &RangeRequest) -> Option<usize> {
         let sort = Sort::of(request);
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0)?;
         ((sort.stops_at_limit || sort.in_key_order()) && !has_filters(request)).then(|| limit.saturating_add(1))
@@ -199,8 +202,11 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let mut order: Vec<(SortKey, usize)> = Vec::with_capacity(found.len());
-        for (position, item) in found.iter_mut().enumerate() {
-            order.push((self.sort_key(item, sort.target)?, position));
+        for position in 0..found.len() {
+            if sort.target == SortTarget::Value {
+                self.foresee(found[position..].iter().map(|item| item.at.modified));
+            }
+            order.push((self.sort_key(&mut found[position], sort.target)?, position));
         }
         if sort.order == SortOrder::Descend {
             gosort::sort(&mut order, |a, b| b.0.is_less(&a.0));
@@ -258,17 +264,26 @@ impl<'a> Reader<'a> {
                 Payload::Pair(bytes) | Payload::KeyOnly(bytes) => kvs[position] = bytes,
             }
         }
-        let mut stored = self.keys.ascending();
         packer.remaining = order.len();
-        for (key, position) in in_file_order(self.keys, &mut order) {
-            let value = match self.value_in_current_batch(key) {
-                Some(value) => value,
-                None => stored.get(key)?.ok_or(MvccError::Missing(key))?,
-            };
-            kvs[position] = packer.add(self.charge(value)?, key.revision, keys_only)?;
+        read_in_file_order(self.keys, self.current_batch, order, |revision, position, value| {
+            kvs[position] = packer.add(self.charge(value)?, revision, keys_only)?;
             packer.remaining -= 1;
-        }
+            Ok(())
+        })?;
         Ok(kvs)
+    }
+
+    /// As [`Reader::value`] for many revisions, without the byte budget.
+    pub fn values(&self, revisions: impl Iterator<Item = Revision>) -> Result<Vec<Value<'a>>, MvccError> {
+        read_all(self.keys, self.current_batch, revisions)
+    }
+
+    /// If the first of these revisions is cold, starts reading it together with the next ones.
+    pub fn foresee(&self, revisions: impl Iterator<Item = Revision>) {
+        let mut keys = revisions.map(RevisionKey::put).peekable();
+        if keys.peek().is_some_and(|first| self.keys.is_cold(*first)) {
+            self.keys.prefetch(keys);
+        }
     }
 
     /// Reads the pair stored at a put revision, from the writer's current batch or else from the backend.
@@ -301,15 +316,41 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Yields revisions, each with its position in a response, in the order of the file: neighbors share pages, and a cursor
-/// moves little. It prefetches a group of them before it yields the first.
-fn in_file_order(keys: KeyReader<'_>, wanted: &mut [(Revision, usize)]) -> impl Iterator<Item = (RevisionKey, usize)> {
+/// Reads revisions, each with its position in a response, in the order of the file: neighbors share pages, and a cursor
+/// moves little. `batch` is the writer's current one.
+fn read_in_file_order<'a>(
+    keys: KeyReader<'a>,
+    batch: Option<&'a Batch>,
+    mut wanted: Vec<(Revision, usize)>,
+    mut visit: impl FnMut(Revision, usize, Value<'a>) -> Result<(), MvccError>,
+) -> Result<(), MvccError> {
     wanted.sort_unstable();
-    wanted.chunks(PREFETCH_RECORDS).flat_map(move |group| {
-        let group = group.iter().map(|(revision, position)| (RevisionKey::put(*revision), *position));
-        keys.prefetch(group.clone().map(|(key, _)| key));
-        group
-    })
+    let mut stored = keys.ascending();
+    for (at, (revision, position)) in wanted.iter().enumerate() {
+        let key = RevisionKey::put(*revision);
+        let next = || wanted[at + 1..].iter().map(|(revision, _)| RevisionKey::put(*revision));
+        let value = match batch.and_then(|batch| batch.get_revision(key)) {
+            Some(value) => Value::Pending(value),
+            None => stored.get_before(key, next)?.ok_or(MvccError::Missing(key))?,
+        };
+        visit(*revision, *position, value)?;
+    }
+    Ok(())
+}
+
+/// As [`read_in_file_order`], and returns the pairs in the given order.
+fn read_all<'a>(
+    keys: KeyReader<'a>,
+    batch: Option<&'a Batch>,
+    revisions: impl Iterator<Item = Revision>,
+) -> Result<Vec<Value<'a>>, MvccError> {
+    let wanted: Vec<(Revision, usize)> = revisions.zip(0..).collect();
+    let mut values = vec![Value::Stored(&[]); wanted.len()];
+    read_in_file_order(keys, batch, wanted, |_, position, value| {
+        values[position] = value;
+        Ok(())
+    })?;
+    Ok(values)
 }
 
 /// Parses a stored pair. The error names its revision.
@@ -365,72 +406,5 @@ impl SortKey {
             (SortKey::Bytes(a), SortKey::Bytes(b)) => a < b,
             _ => unreachable!("all sort keys of one sort have the same type"),
         }
-    }
-}
-
-/// Copies small pairs into shared buffers, so that hundreds of them need one allocation.
-#[derive(Default)]
-struct Packer {
-    buffer: BytesMut,
-    /// The number of pairs still to add, including the current one. It determines the size of a new buffer.
-    remaining: usize,
-}
-
-impl Packer {
-    fn add(&mut self, value: Value<'_>, revision: Revision, keys_only: bool) -> Result<Bytes, MvccError> {
-        match keys_only {
-            true => self.without_value(value.as_slice(), revision),
-            false => Ok(self.with_value(value)),
-        }
-    }
-
-    fn with_value(&mut self, value: Value<'_>) -> Bytes {
-        match value {
-            Value::Stored(stored) if stored.len() <= MAX_PACKED_PAIR_BYTES && self.try_reserve(stored.len()) => {
-                self.buffer.put_slice(stored);
-                self.buffer.split().freeze()
-            }
-            value => value.to_bytes(),
-        }
-    }
-
-    /// Builds a `keys_only` pair from the index alone.
-    fn key_only(&mut self, key: &[u8], at: &KeyRevision) -> Bytes {
-        let kv = Kv {
-            key,
-            create_revision: at.created,
-            mod_revision: at.modified.main,
-            version: at.version,
-            ..Kv::default()
-        };
-        if !self.try_reserve(kv.encoded_len()) {
-            return kv.encode();
-        }
-        kv.encode_into(&mut self.buffer);
-        self.buffer.split().freeze()
-    }
-
-    /// Copies a stored pair without its value.
-    fn without_value(&mut self, stored: &[u8], revision: Revision) -> Result<Bytes, MvccError> {
-        let malformed = |_| MvccError::MalformedAt(RevisionKey::put(revision));
-        let length = stored.len() - Kv::parse(stored).map_err(malformed)?.value.len();
-        if !self.try_reserve(length) {
-            self.buffer = BytesMut::with_capacity(length);
-        }
-        kv::put_without_value(stored, &mut self.buffer).map_err(malformed)?;
-        Ok(self.buffer.split().freeze())
-    }
-
-    /// Makes room for `bytes` in the shared buffer. Returns false if a new buffer would hold only this pair.
-    fn try_reserve(&mut self, bytes: usize) -> bool {
-        if self.buffer.capacity() >= bytes {
-            return true;
-        }
-        if self.remaining < 2 {
-            return false;
-        }
-        let wanted = bytes.saturating_mul(self.remaining).min(MAX_PACK_BYTES).max(bytes);
-        self.buffer = BytesMut::with_capacity(wanted);
-        true
     }
 }

@@ -15,7 +15,7 @@ use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, Stored};
 use crate::kv::{Kv, Malformed, parse_outline};
 use crate::store::{Core, NEVER};
-use crate::usage::Usage;
+use crate::usage::{LeaseWidths, Usage};
 
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
@@ -46,6 +46,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
     let RecordLoader {
         index,
         usage,
+        lease_widths,
         newest,
         leases,
     } = match RecordLoader::from_outlines(&backend) {
@@ -72,6 +73,7 @@ pub(crate) fn restore(backend: Backend, attach: &mut dyn FnMut(LeaseId, Bytes)) 
         put_bytes: AtomicU64::new(0),
         hashes: CompactionHashes::default(),
         usage: usage.into(),
+        lease_widths,
     };
     Ok(Restored {
         core: Arc::new(core),
@@ -102,6 +104,7 @@ type IndexEntry<'k> = (&'k [u8], Revision, Stored, u32);
 struct RecordLoader {
     index: KeyIndex,
     usage: Usage,
+    lease_widths: LeaseWidths,
     newest: Option<Revision>,
     /// The lease of each live key that has one.
     leases: HashMap<Box<[u8]>, i64>,
@@ -112,6 +115,7 @@ impl RecordLoader {
         RecordLoader {
             index: KeyIndex::new(),
             usage: Usage::default(),
+            lease_widths: LeaseWidths::default(),
             newest: None,
             leases: HashMap::new(),
         }
@@ -171,6 +175,7 @@ impl RecordLoader {
         }
         self.newest = Some(at.revision);
         if kv.lease != 0 && !at.tombstone {
+            self.lease_widths.add(kv.lease);
             self.leases.insert(kv.key.into(), kv.lease);
         } else if !self.leases.is_empty() {
             self.leases.remove(kv.key);

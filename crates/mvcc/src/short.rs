@@ -6,7 +6,7 @@
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 
-use crate::index::{KeyRange, Until};
+use crate::index::{KeyIndex, KeyRange, Until};
 use crate::range::Reader;
 use crate::{MvccError, RangeResult, Store, txn};
 
@@ -19,20 +19,7 @@ impl Reader<'_> {
     /// The number of keys that a range visits, or `None` if counting them could take a walk.
     fn visits(&self, request: &RangeRequest) -> Option<u64> {
         let is_historical = request.revision > 0 && request.revision < self.current;
-        (request.range_end.is_empty() || !is_historical).then(|| self.visits_now(request))
-    }
-
-    /// How many keys a range would visit at the current revision.
-    fn visits_now(&self, request: &RangeRequest) -> u64 {
-        let range = KeyRange::of(&request.key, &request.range_end);
-        if range.until == Until::Single {
-            return 1;
-        }
-        if request.count_only {
-            return 0;
-        }
-        let live = self.index.count(range, self.current);
-        self.scan_limit(request).map_or(live, |limit| live.min(limit as u64))
+        (request.range_end.is_empty() || !is_historical).then(|| visits_now(self.index, self.current, request))
     }
 
     fn txn_visits(&self, request: &TxnRequest) -> Option<u64> {
@@ -49,6 +36,19 @@ impl Reader<'_> {
     }
 }
 
+/// How many keys a range would visit at the current revision.
+fn visits_now(index: &KeyIndex, current: i64, request: &RangeRequest) -> u64 {
+    let range = KeyRange::of(&request.key, &request.range_end);
+    if range.until == Until::Single {
+        return 1;
+    }
+    if request.count_only {
+        return 0;
+    }
+    let live = index.count(range, current);
+    Reader::scan_limit(request).map_or(live, |limit| live.min(limit as u64))
+}
+
 /// Maps [`MvccError::Long`] to `None`.
 fn unless_long<T>(result: Result<T, MvccError>) -> Result<Option<T>, MvccError> {
     match result {
@@ -60,7 +60,8 @@ fn unless_long<T>(result: Result<T, MvccError>) -> Result<Option<T>, MvccError> 
 impl Store {
     /// Estimates the keys that a Range visits, without visiting them.
     pub fn estimate_visits(&self, request: &RangeRequest) -> Result<u64, MvccError> {
-        self.inner.core.load().read(0, |reader| Ok(reader.visits_now(request)))
+        let core = self.inner.core.load();
+        Ok(visits_now(&core.index, core.revision(), request))
     }
 
     /// Executes a Range as [`Store::range`] does, if it is a short read. On `None`, the caller runs it on a thread that

@@ -14,15 +14,16 @@ use api::pb::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse};
 use api::pb::quorate::SpaceResponse;
 use api::{LeaseId, Revision};
 use arc_swap::ArcSwap;
-use backend::{Backend, Bucket, RevisionKey};
+use backend::{Backend, RevisionKey};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use world::internal::cold;
 
 use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, KeyRange};
 use crate::range::{Cursors, Reader};
 use crate::stream::RangeStream;
-use crate::usage::Usage;
+use crate::usage::{LeaseWidths, Usage};
 use crate::watch::{History, HistoryError, WatchHub};
 use crate::{HashKv, MvccError, RangeResult, Writer, kv, restore, txn};
 
@@ -75,6 +76,7 @@ pub(crate) struct Core {
     pub put_bytes: AtomicU64,
     pub hashes: CompactionHashes,
     pub usage: Mutex<Usage>,
+    pub lease_widths: LeaseWidths,
 }
 
 impl Core {
@@ -322,20 +324,17 @@ impl History for Store {
     ) -> Result<(), HistoryError> {
         let view = self.inner.core.load().backend.view();
         let mut malformed = None;
-        let end = Revision::new(to.saturating_add(1), 0).to_key();
-        let scanned =
-            view.scan(
-                Bucket::Key,
-                &Revision::new(from, 0).to_key(),
-                &end,
-                &mut |key, value| match RevisionKey::parse(key) {
-                    Some(key) => visit(key.revision, key.tombstone, Bytes::copy_from_slice(value)),
-                    None => {
-                        malformed = Some(MvccError::NotARevision(key.to_vec()));
-                        ControlFlow::Break(())
-                    }
-                },
-            );
+        let scanned = view.scan_history(
+            Revision::new(from.max(0), 0),
+            Revision::new(to.saturating_add(1), 0),
+            &mut |key, value| match RevisionKey::parse(key) {
+                Some(key) => visit(key.revision, key.tombstone, Bytes::copy_from_slice(value)),
+                None => {
+                    malformed = Some(MvccError::NotARevision(key.to_vec()));
+                    ControlFlow::Break(())
+                }
+            },
+        );
         match (scanned, malformed) {
             (Err(error), _) => Err(HistoryError(error.to_string())),
             (_, Some(error)) => Err(HistoryError(error.to_string())),
@@ -347,6 +346,15 @@ impl History for Store {
         /// About as costly as reading one chunk of events from the database.
         const MAX_VISITS: usize = 10_000;
         self.inner.core.load().index.next_change(ranges, from, MAX_VISITS)
+    }
+
+    fn prefetch_before(&self, changes: &mut dyn Iterator<Item = (&[u8], i64)>) {
+        let core = self.inner.core.load();
+        let previous = changes.filter_map(|(key, main)| core.index.get(key, main - 1));
+        // The read itself reports any damage.
+        if let Ok(keys) = core.backend.view().keys() {
+            keys.prefetch(previous.map(|found| RevisionKey::put(found.modified)));
+        }
     }
 
     fn value_before(&self, key: &[u8], main: i64) -> Option<Bytes> {
@@ -364,7 +372,7 @@ impl History for Store {
             Ok(Some(reader.value(found.modified)?.to_bytes()))
         });
         match found {
-            Err(error) if error.is_damage() => Err(HistoryError(error.to_string())),
+            Err(error) if error.is_damage() || cold::has_given_up() => Err(HistoryError(error.to_string())),
             // As in etcd, the watcher otherwise gets no previous value if it cannot be read.
             found => Ok(found.ok().flatten().filter(|stored| kv::Kv::parse(stored).is_ok())),
         }

@@ -3,6 +3,7 @@
 use api::pb::etcdserverpb::RangeRequest;
 use bytes::{BufMut, Bytes, BytesMut};
 use world::fail;
+use world::internal::cold;
 
 use crate::kv::{self, Kv};
 use crate::{MvccError, RangeResult, Store};
@@ -50,7 +51,15 @@ impl RangeStream {
 
     fn chunk(&mut self) -> Result<RangeChunk, MvccError> {
         fail::point("beforeRangeStreamChunk");
-        let result = self.store.range(&self.request)?;
+        let result = self
+            .store
+            .inner
+            .core
+            .load()
+            .read(self.request.revision, |reader| match self.first {
+                Some(_) => reader.range_without_count(&self.request),
+                None => reader.range(&self.request),
+            })?;
         let (revision, count) = *self.first.get_or_insert((result.revision, result.count));
         let request = RangeRequest {
             revision: if self.request.revision <= 0 {
@@ -117,7 +126,7 @@ impl Iterator for RangeStream {
             return None;
         }
         let chunk = self.chunk();
-        self.done |= chunk.is_err();
+        self.done |= chunk.is_err() && !cold::has_given_up();
         Some(chunk)
     }
 }

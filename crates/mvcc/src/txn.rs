@@ -43,7 +43,7 @@ impl Branches<'_> {
 }
 
 /// The requests of one branch.
-pub(crate) fn branch(request: &TxnRequest, succeeded: bool) -> impl Iterator<Item = &Request> {
+pub(crate) fn branch(request: &TxnRequest, succeeded: bool) -> impl Iterator<Item = &Request> + Clone {
     let ops = if succeeded { &request.success } else { &request.failure };
     ops.iter().filter_map(|op| op.request.as_ref())
 }
@@ -72,7 +72,10 @@ pub(crate) fn path(reader: &Reader<'_>, request: &TxnRequest) -> Result<Path, Mv
 
 fn choose_branch(reader: &Reader<'_>, request: &TxnRequest, path: &mut Path) -> Result<bool, MvccError> {
     let mut succeeded = true;
-    for compare in &request.compare {
+    for (at, compare) in request.compare.iter().enumerate() {
+        if at + 1 < request.compare.len() && reader.read_by_compare(compare).is_some() {
+            reader.foresee(request.compare[at..].iter().filter_map(|compare| reader.read_by_compare(compare)));
+        }
         path.compared += 1;
         if !compare_holds(reader, compare)? {
             succeeded = false;
@@ -110,8 +113,11 @@ fn compare_holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, MvccErr
         // A missing key fails every value compare, even with an empty value. Its numeric fields are all 0.
         return Ok(target != Ok(CompareTarget::Value) && satisfies(compare, compare_number(compare, 0, 0, 0, 0)));
     }
-    for modified in pairs {
-        if !compare_holds_for_pair(reader, compare, modified)? {
+    for (at, modified) in pairs.iter().enumerate() {
+        if at + 1 < pairs.len() {
+            reader.foresee(pairs[at..].iter().copied());
+        }
+        if !compare_holds_for_pair(reader, compare, *modified)? {
             return Ok(false);
         }
     }
@@ -252,8 +258,12 @@ impl<'c> Validator<'c> {
 pub(crate) fn read_only(reader: &Reader<'_>, request: &TxnRequest) -> Result<TxnResponse, MvccError> {
     let path = path(reader, request)?;
     let mut responses = Vec::new();
-    for op in branch(request, path.succeeded) {
+    let mut ops = branch(request, path.succeeded);
+    while let Some(op) = ops.next() {
         if let Request::RequestRange(range) = op {
+            if world::internal::cold::may_wait() {
+                reader.foresee_operations(std::iter::once(op).chain(ops.clone()));
+            }
             let result = reader.range(range)?.into_message()?;
             responses.push(response(Response::ResponseRange(result)));
         }

@@ -20,7 +20,6 @@ use backend::{Backend, Batch, Bucket, ReadView, RevisionKey, schema};
 use bytes::{Bytes, BytesMut};
 use world::{fail, interleave};
 
-use crate::MvccError;
 use crate::compact::CompactJob;
 use crate::index::{KeyRange, Until};
 use crate::kv::{self, Kv};
@@ -31,6 +30,7 @@ use crate::txn::{self, Branches, header, response};
 use crate::usage::{Meters, Sizes};
 use crate::watch::{Event, EventKind, Previous, TxnEvents};
 use crate::work::{OpCounter, Work};
+use crate::{MvccError, foresight};
 
 /// Small, because one event that waits for a slow watcher keeps its whole buffer alive.
 const SHARED_BUFFER_BYTES: usize = 8 << 10;
@@ -308,9 +308,12 @@ impl Writer {
         nested: &mut Branches<'_>,
         leases: &mut dyn LeaseSink,
     ) -> Result<TxnResponse, MvccError> {
-        let ops = txn::branch(request, succeeded);
+        let mut ops = txn::branch(request, succeeded);
         let mut responses = Vec::with_capacity(ops.size_hint().1.unwrap_or_default());
-        for op in ops {
+        while let Some(op) = ops.next() {
+            if ops.clone().next().is_some() && foresight::key_read_by(op).is_some() {
+                self.reader()?.foresee_operations(std::iter::once(op).chain(ops.clone()));
+            }
             responses.push(response(match op {
                 Request::RequestRange(r) => {
                     self.counter.ranges += 1;
@@ -392,6 +395,7 @@ impl Writer {
             leases.detach(old, &key);
         }
         if lease != LeaseId(0) {
+            self.core.lease_widths.add(lease.0);
             // Copy the key: the lessor keeps it while it is attached, and a slice would keep the value alive too.
             leases.attach(lease, &Bytes::copy_from_slice(&key));
         }
@@ -420,7 +424,8 @@ impl Writer {
         if request.prev_kv {
             self.counter.ranges += 1;
             prev_kvs = self.read_for_response(|reader| {
-                found.iter().map(|(_, at)| kv::message(&reader.value(*at)?.to_bytes())).collect()
+                let pairs = reader.values(found.iter().map(|(_, at)| *at))?;
+                pairs.into_iter().map(|pair| kv::message(&pair.to_bytes())).collect()
             })?;
         }
         for (key, _) in &found {

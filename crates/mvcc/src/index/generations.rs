@@ -110,6 +110,33 @@ impl Generations {
         true
     }
 
+    /// A copy of what [`Generations::compact`] removes, if anything.
+    pub fn obsolete(&self, at: i64) -> Option<Generations> {
+        let (first, below) = self.compaction_point(at);
+        let head = |generation: &Generation, len: usize| Generation {
+            created: generation.created,
+            version: generation.version - (generation.revisions.len() - len) as i64,
+            revisions: generation.revisions[..len].to_vec(),
+        };
+        let whole = self.list[..first]
+            .iter()
+            .map(|generation| head(generation, generation.revisions.len()));
+        let list: Vec<Generation> = whole.chain((below > 1).then(|| head(&self.list[first], below - 1))).collect();
+        (!list.is_empty()).then_some(Generations { list, closed: below <= 1 })
+    }
+
+    /// Each change, and whether it is a tombstone.
+    pub fn changes(&self) -> impl Iterator<Item = (KeyRevision, bool)> {
+        self.list.iter().rev().enumerate().flat_map(move |(age, generation)| {
+            generation.revisions.iter().rev().zip(0..).map(move |(revision, later)| {
+                (
+                    revision.key_revision(generation.created, generation.version - later),
+                    later == 0 && (age > 0 || self.closed),
+                )
+            })
+        })
+    }
+
     pub fn keep(&self, at: i64) -> Option<Revision> {
         let (first, below) = self.compaction_point(at);
         let generation = self.list.get(first)?;

@@ -4,6 +4,7 @@
 //! revision of a key to fetch. There is one writer and many readers; a long read releases the lock after each bounded
 //! slice of keys. The index holds no values, and never accesses the database.
 
+mod counts;
 mod generations;
 mod keys;
 mod recent;
@@ -99,7 +100,7 @@ pub struct NoSuchKey;
 /// The revisions at or below a compact revision that survive the compaction, sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeepSet {
-    sorted: Vec<Revision>,
+    pub(crate) sorted: Vec<Revision>,
 }
 
 impl KeepSet {
@@ -124,9 +125,17 @@ pub struct Compaction {
     /// The first key of the next slice, or `None` when the compaction is done.
     next: Option<Vec<u8>>,
     kept: Vec<Revision>,
+    obsolete: tree::Obsolete,
 }
 
 impl Compaction {
+    /// What the last step has removed: each change with its key, and whether it is a tombstone.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = (&[u8], KeyRevision, bool)> {
+        self.obsolete
+            .iter()
+            .flat_map(|(key, removed)| removed.changes().map(|(change, is_tombstone)| (&key[..], change, is_tombstone)))
+    }
+
     /// The revisions that were kept. Call it only after [`KeyIndex::compact_step`] has returned true.
     pub fn into_kept(mut self) -> KeepSet {
         assert!(self.next.is_none(), "compaction is not finished");
@@ -155,6 +164,7 @@ struct State {
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     state: RwLock<State>,
+    counts: counts::Counts,
 }
 
 impl KeyIndex {
@@ -298,7 +308,8 @@ impl KeyIndex {
     }
 
     /// Counts the keys of a range that exist at `at`. At the newest revision, this takes logarithmic time. For a recent
-    /// revision, it also scans the keys created or deleted since; for an older one, it walks the range.
+    /// revision, it also scans the keys created or deleted since; for an older one, it walks the range, or only the
+    /// previous page of a paged list.
     pub fn count(&self, range: KeyRange<'_>, at: i64) -> u64 {
         {
             let state = self.state.read();
@@ -310,7 +321,9 @@ impl KeyIndex {
                 return newest.checked_add_signed(-net_created).expect("more keys created than exist");
             }
         }
-        self.revisions(range, at, 0, &mut |_| ControlFlow::Continue(())) as u64
+        self.counts.count(range, at, |range| {
+            self.revisions(range, at, 0, &mut |_| ControlFlow::Continue(())) as u64
+        })
     }
 
     /// The key's revisions from main revision `from` on. Of several in one main revision, only the last is returned.
@@ -354,14 +367,26 @@ impl KeyIndex {
             revision,
             next: Some(Vec::new()),
             kept: Vec::new(),
+            obsolete: Vec::new(),
         }
     }
 
     /// Compacts about `max_keys` keys under the lock. Returns true when the compaction is done.
     pub fn compact_step(&self, compaction: &mut Compaction, max_keys: usize) -> bool {
-        let Compaction { revision, next, kept } = compaction;
+        let Compaction {
+            revision,
+            next,
+            kept,
+            obsolete,
+        } = compaction;
+        obsolete.clear();
         let Some(from) = next.take() else { return true };
-        if let Walk::Resume(key) = self.state.write().tree.compact(&from, *revision, max_keys, &mut |r| kept.push(r)) {
+        if let Walk::Resume(key) =
+            self.state
+                .write()
+                .tree
+                .compact(&from, *revision, max_keys, &mut |r| kept.push(r), obsolete)
+        {
             *next = Some(key);
         }
         next.is_none()
@@ -401,6 +426,7 @@ impl KeyIndex {
         let mut state = self.state.write();
         for (key, revision, stored, size) in entries {
             state.newest = state.newest.max(revision.main);
+            let mut is_ignored = false;
             let previous = state.tree.modify(key, &mut |versions| {
                 let Some(versions) = versions else {
                     let mut versions = Versions::restored(revision, stored);
@@ -411,11 +437,14 @@ impl KeyIndex {
                 versions.set_size(size);
                 match stored {
                     Stored::Put { leased, .. } => _ = versions.put(revision, leased),
-                    Stored::Tombstone => _ = versions.tombstone(revision),
+                    Stored::Tombstone => is_ignored = versions.tombstone(revision).is_err(),
                 }
                 (previous, None)
             });
-            account(key, Sizes::of_record(size, matches!(stored, Stored::Tombstone), previous));
+            // A compaction subtracts only what the index has.
+            if !is_ignored {
+                account(key, Sizes::of_record(size, matches!(stored, Stored::Tombstone), previous));
+            }
         }
         let newest = state.newest;
         state.recent.reset(newest);

@@ -187,12 +187,20 @@ impl Tree {
     }
 
     /// Compacts about `budget` keys from `from` on. Never returns `Walk::Stopped`.
-    pub(super) fn compact(&mut self, from: &[u8], at: i64, budget: usize, kept: &mut dyn FnMut(Revision)) -> Walk {
+    pub(super) fn compact(
+        &mut self,
+        from: &[u8],
+        at: i64,
+        budget: usize,
+        kept: &mut dyn FnMut(Revision),
+        obsolete: &mut Obsolete,
+    ) -> Walk {
         let mut compactor = Compactor {
             at,
             remaining: budget,
             removed: 0,
             kept,
+            obsolete,
         };
         let walk = self.root.compact(Some(from), &mut compactor);
         self.len -= compactor.removed;
@@ -226,7 +234,11 @@ struct Compactor<'a> {
     remaining: usize,
     removed: usize,
     kept: &'a mut dyn FnMut(Revision),
+    obsolete: &'a mut Obsolete,
 }
+
+/// Keys, each with the revisions that a compaction has removed.
+pub(super) type Obsolete = Vec<(Vec<u8>, super::generations::Generations)>;
 
 impl Child {
     fn modify<T>(&mut self, key: &[u8], update: &mut UpdateFn<'_, T>) -> Fixup<T> {
@@ -432,6 +444,9 @@ impl Leaf {
         let mut at = self.between(from, None).start;
         while at < self.keys.len() {
             let live = self.versions[at].live();
+            compactor
+                .obsolete
+                .extend(self.versions[at].obsolete(compactor.at).map(|found| (self.keys.key(at), found)));
             if self.versions[at].compact(compactor.at, compactor.kept) {
                 at += 1;
                 continue;

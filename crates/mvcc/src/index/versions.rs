@@ -327,6 +327,17 @@ impl Versions {
         }
     }
 
+    /// A copy of what [`Versions::compact`] removes, if anything.
+    pub(super) fn obsolete(&self, at: i64) -> Option<Generations> {
+        match self {
+            Versions::Inline {
+                count: 1, closed: false, ..
+            } => None,
+            Versions::Inline { .. } => self.to_generations().obsolete(at),
+            Versions::Boxed { generations, .. } => generations.obsolete(at),
+        }
+    }
+
     /// The revision that HashKV at `at` keeps: the same as a compaction, unless it is a tombstone.
     pub(super) fn keep(&self, at: i64) -> Option<Revision> {
         match self {

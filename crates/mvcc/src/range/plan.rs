@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::{CHUNK_BYTES, Reader, in_file_order};
+use super::{CHUNK_BYTES, Reader, read_all};
 use crate::{MvccError, kv};
 
 /// The field `RangeResponse.kvs`.
@@ -44,7 +44,7 @@ impl Plan {
         header: ResponseHeader,
         first: impl Fn(usize) -> usize,
     ) -> Result<(Plan, Vec<Bytes>), MvccError> {
-        let (found, result) = reader.select(request)?;
+        let (found, result) = reader.select(request, true)?;
         let count = found.len();
         let pairs = match request.keys_only {
             true => Pairs::Encoded(reader.fetch(found, true)?),
@@ -132,16 +132,9 @@ impl Plan {
 
 impl Pairs {
     fn values<'v>(&'v self, keys: KeyReader<'v>, range: Range<usize>) -> Result<Vec<Value<'v>>, MvccError> {
-        let revisions = match self {
-            Pairs::Stored(revisions) => &revisions[range],
-            Pairs::Encoded(pairs) => return Ok(pairs[range].iter().map(Value::Pending).collect()),
-        };
-        let mut order: Vec<(Revision, usize)> = revisions.iter().copied().zip(0..).collect();
-        let mut values = vec![Value::Stored(&[]); order.len()];
-        let mut stored = keys.ascending();
-        for (key, position) in in_file_order(keys, &mut order) {
-            values[position] = stored.get(key)?.ok_or(MvccError::Missing(key))?;
+        match self {
+            Pairs::Stored(revisions) => read_all(keys, None, revisions[range].iter().copied()),
+            Pairs::Encoded(pairs) => Ok(pairs[range].iter().map(Value::Pending).collect()),
         }
-        Ok(values)
     }
 }

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::encode_varint;
 
-use super::MAX_PACKED_PAIR_BYTES;
+use super::packer::MAX_PACKED_PAIR_BYTES;
 use crate::MvccError;
 use crate::kv;
 

@@ -7,6 +7,7 @@
 //! - The number of rows is bounded. Records without a row are counted in an overflow row, and no row is added next to an
 //!   overflow row that is in use, because some records of the new prefix might be in there.
 
+mod compacted;
 mod meters;
 mod prefix;
 
@@ -14,6 +15,7 @@ use std::collections::HashMap;
 
 use api::pb::quorate::{SpaceResponse, SpaceRow};
 
+pub(crate) use compacted::LeaseWidths;
 pub use meters::Meters;
 pub use prefix::{MAX_PREFIX_BYTES, prefixes, row_under};
 

@@ -94,9 +94,13 @@ impl WatchHub {
     pub(super) fn catch_up(&self, stream: u32, history: &dyn History) -> Result<(), HistoryError> {
         let mut catch_up = std::mem::take(&mut self.state.lock().streams.at_mut(stream).catch_up);
         self.assign_passes(&mut catch_up);
+        let mut result = Ok(());
         if let Some(mut pass) = catch_up.passes.pop_front() {
-            self.step(&mut pass, history)?;
-            if pass.resynced < pass.members.len() {
+            result = self.step(&mut pass, history);
+            if result.is_err() {
+                // It has not moved, and repeats the step if a page was only cold.
+                catch_up.passes.push_front(pass);
+            } else if pass.resynced < pass.members.len() {
                 catch_up.passes.push_back(pass);
             }
         }
@@ -105,7 +109,7 @@ impl WatchHub {
         catch_up.arrivals.append(&mut stream.arrivals);
         catch_up.departures += stream.departures;
         *stream = catch_up;
-        Ok(())
+        result
     }
 
     /// Assigns newly lagging watchers to passes. Rebuilds the passes if more than half of their members were cancelled.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use world::internal::cold;
 
 use super::event::{SharedEvent, stored_event};
 use super::router::{Router, Target};
@@ -66,7 +67,11 @@ impl ChunkCache {
     /// Returns the chunk that contains revision `from`. If it has to be loaded, it ends at `upto` or earlier.
     pub fn read(&self, from: i64, upto: i64, history: &dyn History) -> Result<Arc<Chunk>, HistoryError> {
         let (first, slot, upto) = self.state.lock().find(from, upto);
-        let mut chunk = slot.lock();
+        // The thread that holds the lock may be waiting for the disk.
+        let Some(mut chunk) = (if cold::may_wait() { Some(slot.lock()) } else { slot.try_lock() }) else {
+            cold::give_up();
+            return Err(HistoryError("another thread is reading these revisions".to_owned()));
+        };
         if let Some(chunk) = chunk.as_ref() {
             return Ok(chunk.clone());
         }

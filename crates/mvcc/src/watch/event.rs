@@ -3,9 +3,15 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use prost::encoding::{encode_varint, encoded_len_varint};
+use world::internal::cold;
 
+use super::overflow::{Charge, Overflow};
 use super::{History, HistoryError};
+
+/// How far a stream looks for further cold values when it meets one.
+pub(super) const FORESEEN_EVENTS: usize = 128;
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +173,10 @@ pub(super) struct EventList {
     events: Vec<Arc<SharedEvent>>,
     size: usize,
     plain: OnceLock<Arc<[Bytes]>>,
-    with_previous: OnceLock<Result<Arc<[Bytes]>, HistoryError>>,
+    with_previous: OnceLock<Arc<[Bytes]>>,
+    /// Held while a thread waits for the previous values, so that others do not read them again.
+    reading: Mutex<()>,
+    charge: OnceLock<Option<Box<Charge>>>,
 }
 
 impl EventList {
@@ -177,6 +186,8 @@ impl EventList {
         EventList {
             events,
             size,
+            reading: Mutex::default(),
+            charge: OnceLock::new(),
             plain: OnceLock::new(),
             with_previous: OnceLock::new(),
         }
@@ -200,16 +211,51 @@ impl EventList {
             .clone()
     }
 
-    /// Events at or below `compacted` get no `prev_kv`, because the revision before them is compacted.
-    pub fn with_previous(&self, history: &dyn History, compacted: i64) -> Result<Arc<[Bytes]>, HistoryError> {
-        let encode = |event: &Arc<SharedEvent>| {
-            if event.revision <= compacted {
-                Ok(event.plain())
-            } else {
-                event.with_previous(history)
-            }
+    /// Whether this list may wait in a queue that is over its limit. It is charged once, however many queues have it.
+    pub fn is_covered_by(&self, overflow: &Arc<Overflow>) -> bool {
+        // Another watcher may leave its encoding here too.
+        self.charge.get_or_init(|| overflow.charge(2 * self.size)).is_some()
+    }
+
+    /// The changes from the position `from` on whose previous values have yet to be read.
+    fn lookups(&self, from: usize) -> impl Iterator<Item = (&[u8], i64)> {
+        let events = if self.with_previous.get().is_some() {
+            &[]
+        } else {
+            &self.events[from..]
         };
-        self.with_previous.get_or_init(|| self.events.iter().map(encode).collect()).clone()
+        let events = events.iter().filter(|it| matches!(it.event.previous, Previous::Lookup));
+        events.map(|it| (&it.event.key[..], it.revision))
+    }
+
+    /// Events at or below `compacted` get no `prev_kv`, because the revision before them is compacted. A cold value is
+    /// read together with the following ones, also those of the lists that are sent `later`.
+    pub fn with_previous(
+        &self,
+        history: &dyn History,
+        compacted: i64,
+        later: &dyn Fn() -> Vec<Arc<EventList>>,
+    ) -> Result<Arc<[Bytes]>, HistoryError> {
+        let reading = cold::may_wait().then(|| self.reading.lock());
+        if let Some(encoded) = self.with_previous.get() {
+            return Ok(encoded.clone());
+        }
+        let encode = |(at, event): (usize, &Arc<SharedEvent>)| {
+            if event.revision <= compacted {
+                return Ok(event.plain());
+            }
+            if reading.is_some() {
+                if let Some(encoded) = cold::if_cached(|| event.with_previous(history)) {
+                    return encoded;
+                }
+                let later = later();
+                let changes = self.lookups(at).chain(later.iter().flat_map(|list| list.lookups(0)));
+                history.prefetch_before(&mut changes.take(FORESEEN_EVENTS));
+            }
+            event.with_previous(history)
+        };
+        let encoded = self.events.iter().enumerate().map(encode).collect::<Result<_, _>>()?;
+        Ok(self.with_previous.get_or_init(|| encoded).clone())
     }
 }
 

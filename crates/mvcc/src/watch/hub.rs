@@ -15,6 +15,7 @@ use super::catch_up::CatchUp;
 use super::chunk_cache::ChunkCache;
 use super::event::{EventKind, EventList, SharedEvent, TxnEvents};
 use super::event_log::{EventLog, LoggedTxn};
+use super::overflow::Overflow;
 use super::queue::{EventsItem, Queue};
 use super::router::{Router, Target};
 use super::slots::Slots;
@@ -136,6 +137,7 @@ pub struct WatchHub {
     pub(super) event_log: Mutex<EventLog>,
     pub(super) state: Mutex<State>,
     pub(super) chunk_cache: ChunkCache,
+    overflow: Arc<Overflow>,
     compacted: AtomicI64,
     /// The last batch of routed transactions had more than `DELIVERIES_PER_LOCK` deliveries. A watcher counts once per
     /// matching transaction, so a burst of writes to a few watchers also sets this.
@@ -155,11 +157,18 @@ impl WatchHub {
                 ..State::default()
             }),
             chunk_cache: ChunkCache::default(),
+            overflow: Arc::default(),
             compacted: AtomicI64::new(compact_revision),
             has_high_fanout: AtomicBool::new(false),
             counters: Counters::default(),
             fragment_bytes: max_request_bytes.saturating_add(api::limits::GRPC_OVERHEAD_BYTES as usize),
         })
+    }
+
+    /// Lets the streams of paused clients together queue this many bytes beyond their own limits.
+    #[doc(hidden)]
+    pub fn set_overflow_budget(&self, bytes: usize) {
+        self.overflow.limit.store(bytes, Ordering::Relaxed);
     }
 
     /// Appends the events of one write transaction to the watch history. The applier calls this in revision order, once
@@ -326,7 +335,7 @@ impl WatchHub {
                 continue;
             }
             let Some(list) = lists.passing(watcher.filters) else { continue };
-            match watcher.queue.push_events(watcher.item(list, revision)) {
+            match watcher.queue.push_events(watcher.item(list, revision), &self.overflow) {
                 Ok(must_wake) => {
                     self.counters.pending_events.fetch_add(list.len() as u64, Ordering::Relaxed);
                     watcher.idle = false;

@@ -16,7 +16,7 @@
 //! | `event_log` | the watch history: the newest events, in memory |
 //! | `router`, `intervals` | matching keys to watchers |
 //! | `hub` | all watchers; appending, dispatch, compaction |
-//! | `stream`, `queue` | one client's stream and its unsent responses |
+//! | `stream`, `queue`, `overflow` | one client's stream and its unsent responses |
 //! | `catch_up`, `chunk_cache` | lagging watchers, and their shared reads of the database |
 //! | `response` | the wire encoding |
 
@@ -26,6 +26,7 @@ mod event;
 mod event_log;
 mod hub;
 mod intervals;
+mod overflow;
 mod queue;
 mod response;
 mod router;
@@ -72,6 +73,9 @@ pub trait History {
     fn checked_value_before(&self, key: &[u8], main: i64) -> Result<Option<Bytes>, HistoryError> {
         Ok(self.value_before(key, main))
     }
+    /// Starts reading the first of these previous values that are cold. Each is named as for [`History::value_before`].
+    #[doc(hidden)]
+    fn prefetch_before(&self, _changes: &mut dyn Iterator<Item = (&[u8], i64)>) {}
     /// The first main revision from `from` on with an event in one of the ranges, or `i64::MAX` if there is none. `None`
     /// if finding that out would cost more than a scan. A compaction past `from` makes the result invalid.
     #[doc(hidden)]

@@ -9,13 +9,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::event::EventList;
+use super::event::{EventList, FORESEEN_EVENTS};
+use super::overflow::Overflow;
 use super::{NO_WATCHER, RawWatchResponse};
 
 /// The limit on queued event responses, in addition to two per watcher.
 const MAX_RESPONSES: usize = 256;
 /// The limit on queued event bytes. Consecutive responses that share an event list are charged once.
 pub(super) const MAX_BYTES: usize = 4 << 20;
+/// etcd queues this many responses of any size, one for a blocked watcher included. Up to here, a queue may use the
+/// [`Overflow`].
+const MAX_LARGE_RESPONSES: usize = 129;
 
 #[derive(Debug)]
 pub(super) enum Item {
@@ -76,9 +80,11 @@ impl Queue {
     }
 
     /// Queues events. Returns true if the caller must wake the stream.
-    pub fn push_events(&self, item: EventsItem) -> Result<bool, Full> {
+    pub fn push_events(&self, item: EventsItem, overflow: &Arc<Overflow>) -> Result<bool, Full> {
         let mut state = self.state.lock();
-        if state.responses >= MAX_RESPONSES + 2 * self.watchers.load(Ordering::Relaxed) || state.bytes >= MAX_BYTES {
+        let has_room =
+            state.bytes < MAX_BYTES || state.responses < MAX_LARGE_RESPONSES && item.list.is_covered_by(overflow);
+        if state.responses >= MAX_RESPONSES + 2 * self.watchers.load(Ordering::Relaxed) || !has_room {
             return Err(Full);
         }
         state.push(item);
@@ -142,6 +148,26 @@ impl Queue {
             return None;
         }
         Some(taken)
+    }
+
+    /// Returns taken items to the front. Their bytes, those of one poll, no longer count.
+    pub fn put_back(&self, items: impl DoubleEndedIterator<Item = Item>) {
+        let mut state = self.state.lock();
+        for item in items.rev() {
+            state.responses += usize::from(matches!(item, Item::Events(_)));
+            state.items.push_front((item, 0));
+        }
+    }
+
+    /// The next lists that are sent with previous values: those of the `taken` items, and then the queued ones.
+    pub fn lists_with_previous(&self, taken: &[Item]) -> Vec<Arc<EventList>> {
+        let state = self.state.lock();
+        let items = taken.iter().chain(state.items.iter().map(|(item, _)| item)).take(FORESEEN_EVENTS);
+        let list_of = |item: &Item| match item {
+            Item::Events(item) if item.prev_kv => Some(item.list.clone()),
+            _ => None,
+        };
+        items.filter_map(list_of).collect()
     }
 
     /// Empties the queue, and returns the number of events that it held.

@@ -286,7 +286,8 @@ impl WatchStream {
     /// watcher lags, it reads a part of the database, which may yield none. Only one task may poll at a time.
     ///
     /// # Errors
-    /// The database cannot be read. The caller must discard `out`, and close the stream.
+    /// The database cannot be read. The caller must discard `out`, and close the stream. But if only a page was cold,
+    /// `out` is valid, and the next poll continues after it.
     pub fn poll(
         &self,
         history: &dyn History,
@@ -299,15 +300,19 @@ impl WatchStream {
                 return Ok(Polled::Idle);
             };
             if !items.is_empty() {
-                // The counters include all items, so a failure does not end the loop.
-                let mut sent = Ok(Polled::More);
-                for item in items {
+                let mut items = items.into_iter();
+                while let Some(item) = items.next() {
                     match item {
                         Item::Control(response) => out.push(*response),
-                        Item::Events(events) => sent = self.send(events, history, header, out).and(sent),
+                        Item::Events(events) => {
+                            if let Err(error) = self.send(&events, items.as_slice(), history, header, out) {
+                                self.queue.put_back(std::iter::once(Item::Events(events)).chain(items));
+                                return Err(error);
+                            }
+                        }
                     }
                 }
-                return sent;
+                return Ok(Polled::More);
             }
             // A watcher of a quiet range finds nothing in millions of revisions. Meanwhile, its stream must accept
             // further watchers, and other streams must get their turns, so that they all share the reads.
@@ -320,7 +325,8 @@ impl WatchStream {
 
     fn send(
         &self,
-        item: EventsItem,
+        item: &EventsItem,
+        later: &[Item],
         history: &dyn History,
         header: &ResponseHeader,
         out: &mut Vec<RawWatchResponse>,
@@ -328,14 +334,13 @@ impl WatchStream {
         let EventsItem {
             watch_id,
             revision,
-            list,
+            ref list,
             prev_kv,
             fragment,
-        } = item;
+        } = *item;
         let count = list.len() as u64;
-        self.hub.counters.pending_events.fetch_sub(count, Ordering::Relaxed);
         let events = if prev_kv {
-            list.with_previous(history, self.hub.compact_revision())?
+            list.with_previous(history, self.hub.compact_revision(), &|| self.queue.lists_with_previous(later))?
         } else {
             list.plain()
         };
@@ -345,6 +350,7 @@ impl WatchStream {
             events: events.into(),
             ..RawWatchResponse::default()
         };
+        self.hub.counters.pending_events.fetch_sub(count, Ordering::Relaxed);
         self.hub.counters.events_total.fetch_add(count, Ordering::Relaxed);
         if fragment {
             out.extend(response.fragments(header, self.hub.fragment_bytes));

@@ -1,5 +1,6 @@
 //! Tests of the crate `mvcc`.
 
+mod cold;
 mod common;
 mod compaction;
 mod corruption;

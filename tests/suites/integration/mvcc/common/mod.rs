@@ -79,7 +79,11 @@ impl Member {
     }
 
     pub fn open(disk: SimDisk, store: StoreOptions) -> Member {
-        let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options()).unwrap();
+        Member::open_with(disk, options(), store)
+    }
+
+    pub fn open_with(disk: SimDisk, options: Options, store: StoreOptions) -> Member {
+        let (backend, committer) = Backend::open(&disk.dyn_disk(), Path::new(DB), options).unwrap();
         let mut attached = BTreeMap::new();
         let (store, writer) = Store::open(backend.clone(), store, &mut |lease, key| {
             assert!(attached.insert(key, lease.0).is_none());
