@@ -78,6 +78,7 @@ impl<S: http2::Service + Clone> Workers<S> {
             runtimes.push(runtime.handle().clone());
             let (shutdown, open) = (shutdown.clone(), open.clone());
             host::threads::spawn(&format!("net-{number}"), move || {
+                host::internal::mark_event_loop();
                 runtime.block_on(async move {
                     tokio::spawn(keep_short_timer_pending());
                     on_start();

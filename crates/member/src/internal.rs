@@ -1,6 +1,7 @@
 //! For Quorate's other crates only. No release promises these items.
 
 pub use crate::admission::mixed::Precheck;
+pub use crate::apply::short::is_short_and_warm;
 pub use crate::bootstrap::default_member::check_not_default_member;
 pub use crate::fitness::limiter::OUTAGE_ELECTIONS;
 

@@ -13,7 +13,7 @@ mod install;
 mod membership;
 mod nospace_alarm;
 mod outcome;
-mod short;
+pub(crate) mod short;
 
 use std::sync::Arc;
 use std::time::Duration;

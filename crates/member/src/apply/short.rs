@@ -4,17 +4,30 @@
 //! entry's result.
 
 use crate::entry::{Committed, EntryKind};
-use crate::request;
+use crate::request::{self, Request};
 
 /// Larger entries cost more to copy than a thread costs to wake.
 const MAX_SHORT_BYTES: usize = 64 << 10;
 
 /// Whether an entry touches only a few keys: a put, or a transaction without ranges.
 pub fn is_short(entry: &Committed) -> bool {
-    if entry.kind != EntryKind::Normal || entry.data.len() > MAX_SHORT_BYTES {
-        return false;
+    short_request(entry).is_some()
+}
+
+/// Whether an entry is short, and applying it reads nothing from the disk.
+pub fn is_short_and_warm(entry: &Committed, store: &mvcc::Store) -> bool {
+    match short_request(entry) {
+        Some(Request::Put(put)) => store.is_put_warm(&put),
+        Some(Request::Txn(txn)) => store.is_txn_warm(&txn),
+        _ => false,
     }
-    request::decode(entry.data.clone()).is_ok_and(|decoded| decoded.request.is_short())
+}
+
+fn short_request(entry: &Committed) -> Option<Request> {
+    if entry.kind != EntryKind::Normal || entry.data.len() > MAX_SHORT_BYTES {
+        return None;
+    }
+    Some(request::decode(entry.data.clone()).ok()?.request).filter(Request::is_short)
 }
 
 #[cfg(test)]

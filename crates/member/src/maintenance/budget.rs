@@ -25,6 +25,20 @@ pub enum Urgency {
     Hurried,
 }
 
+impl Urgency {
+    /// A compaction also hurries after half of the `interval` since the one before, so that it ends before the next.
+    #[must_use]
+    pub fn for_compaction(self, is_awaited: bool, elapsed: Duration, interval: Option<Duration>) -> Urgency {
+        /// That of Kubernetes.
+        const USUAL_INTERVAL: Duration = Duration::from_secs(300);
+        if is_awaited || elapsed > interval.unwrap_or(USUAL_INTERVAL) / 2 {
+            Urgency::Hurried
+        } else {
+            self
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Budget {
     /// When the pauses of all slices so far will have passed.
@@ -84,6 +98,14 @@ mod tests {
     #[test]
     fn only_a_deferrable_job_pauses_on_an_idle_member() {
         assert_eq!(shares([Urgency::Routine, Urgency::Deferrable], false), [100, 10]);
+    }
+
+    #[test]
+    fn a_compaction_hurries_for_a_caller_or_after_half_of_its_interval() {
+        let hurries = |is_awaited, slices: u32| {
+            Urgency::Routine.for_compaction(is_awaited, slices * SLICE, Some(10 * SLICE)) == Urgency::Hurried
+        };
+        assert_eq!([hurries(false, 4), hurries(true, 4), hurries(false, 6)], [false, true, true]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Writes are validated here, and proposed through `node::propose`. Reads wait for a read index unless they are
 //! serializable, and then run against the local store: short ones in the connection's task, others on a thread pool.
+//! One that meets a cold page is repeated on a thread that may wait for the disk.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,16 +17,18 @@ use member::internal::Precheck;
 use member::propose::Body;
 use member::quota;
 use member::request::Request;
+use parking_lot::Mutex;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use recorder::Counts;
 use telemetry::metrics::RequestType;
+use world::internal::cold;
 
 use super::streams::{Requests, Responses};
 use super::tracker::RequestTracker;
 use super::{Method, decode, redirect, reply_later, reply_now, to_transport};
 use crate::auth::Caller;
 use crate::node::{Node, store_error};
-use crate::queues::{Client, Pool};
+use crate::queues::Client;
 
 /// The bytes of a chunked response that are encoded up front: about a client's initial flow control window.
 const FIRST_CHUNK_BYTES: usize = 64 << 10;
@@ -46,7 +49,7 @@ pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, mess
     };
     let tries_inline = (request.serializable || node.reads_are_local()) && !node.auth().is_enabled();
     let started = tracker.mark_read(RequestType::Range);
-    if tries_inline && let Some(result) = try_range_inline(node, &request, started).transpose() {
+    if tries_inline && let Some(result) = cold::if_cached(|| try_short_range(node, &request, started)).flatten() {
         return reply_now(tracker, result);
     }
     let node = node.clone();
@@ -57,34 +60,33 @@ pub fn range(node: &Arc<Node>, mut tracker: RequestTracker, caller: Caller, mess
         } else if !request.serializable {
             node.read_index().await?;
         }
-        range_async(node, &caller, request, tries_inline).await
+        range_async(node, &caller, request).await
     })
 }
 
-/// Reads under a permission check. `is_known_large` means that an inline read was already tried.
-async fn range_async(
-    node: Arc<Node>,
-    caller: &Caller,
-    request: pb::RangeRequest,
-    is_known_large: bool,
-) -> Result<Encoded, Status> {
+/// Reads under a permission check.
+async fn range_async(node: Arc<Node>, caller: &Caller, request: pb::RangeRequest) -> Result<Encoded, Status> {
     let check = |auth: &Auth, auth_info: &AuthInfo| auth.check_read(auth_info, &request.key, &request.range_end);
-    let read = || range_local(node.clone(), caller.client(), request.clone(), is_known_large);
+    let read = || range_local(node.clone(), caller.client(), request.clone());
     node.read_authorized(caller, check, read).await
 }
 
 /// Reads the local store. A short read runs in the connection's task. Any other runs on a thread pool, so that it
 /// blocks neither this connection's other calls nor other connections.
-async fn range_local(
-    node: Arc<Node>,
-    client: Client,
-    request: pb::RangeRequest,
-    is_known_large: bool,
-) -> Result<Encoded, Status> {
-    if !is_known_large && let Some(response) = try_range_inline(&node, &request, Instant::now())? {
-        return Ok(response);
+async fn range_local(node: Arc<Node>, client: Client, request: pb::RangeRequest) -> Result<Encoded, Status> {
+    let started = Instant::now();
+    let short = match cold::if_cached(|| try_short_range(&node, &request, started)) {
+        Some(result) => result,
+        None => {
+            let (task_node, request) = (node.clone(), request.clone());
+            node.read_cold(client, move || try_short_range(&task_node, &request, started))
+                .await?
+        }
+    };
+    if let Some(result) = short {
+        return result;
     }
-    let (task_node, pool) = (node.clone(), pool_for(&node, [&request])?);
+    let (task_node, visits) = (node.clone(), estimate_visits(&node, [&request])?);
     let read = move || {
         let started = Instant::now();
         let first = |len| match len {
@@ -92,19 +94,19 @@ async fn range_local(
             ..=MAX_UNCHUNKED_BYTES if !http2::is_response_budget_low() => len,
             _ => FIRST_CHUNK_BYTES,
         };
-        let opened = task_node.store().open_range(request, task_node.header_without_revision(), first);
-        task_node.metrics().mvcc_range_total.inc();
-        task_node.metrics().range_took(opened.is_ok(), started.elapsed());
-        opened.map_err(|error| task_node.read_error(error))
+        let opened = task_node
+            .store()
+            .open_range(request.clone(), task_node.header_without_revision(), first);
+        finish_range(&task_node, opened, started)
     };
-    let mvcc::OpenRange { first, len, cursor } = pool.run(client, read).await??;
+    let mvcc::OpenRange { first, len, cursor } = read_large(&node, client, visits, read).await??;
     let (first, cursor) = (Encoded::from_chunks(first), Arc::new(cursor));
-    let (missing, pool, owner) = (len - first.len(), node.pools().reads.clone(), node.clone());
+    let missing = len - first.len();
     let chunks = Regenerator::in_chunks(move |offset| {
-        let (pool, cursor, node) = (pool.clone(), cursor.clone(), owner.clone());
+        let (cursor, node, task_node) = (cursor.clone(), node.clone(), node.clone());
         Box::pin(async move {
-            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(|error| node.read_error(error));
-            pool.run(client, read)
+            let read = move || cursor.read(offset, CHUNK_BYTES).map_err(|error| task_node.read_error(error));
+            node.read_long(client, read)
                 .await
                 .flatten()
                 .map(Encoded::from_chunks)
@@ -120,18 +122,25 @@ fn to_retryable(status: Status) -> http2::Status {
     to_transport(status.unprocessed())
 }
 
-/// Selects the pool by the estimated number of keys. Exports have their own threads, so that paged reads never queue
-/// after them.
-fn pool_for<'n, 'r>(
-    node: &'n Node,
-    ranges: impl IntoIterator<Item = &'r pb::RangeRequest>,
-) -> Result<&'n Pool, Status> {
-    let visits: Result<u64, _> = ranges.into_iter().map(|range| node.store().estimate_visits(range)).sum();
-    Ok(if visits.map_err(store_error)? > EXPORT_KEYS {
-        &node.pools().exports
+fn estimate_visits<'r>(node: &Node, ranges: impl IntoIterator<Item = &'r pb::RangeRequest>) -> Result<u64, Status> {
+    ranges
+        .into_iter()
+        .map(|range| node.store().estimate_visits(range).map_err(store_error))
+        .sum()
+}
+
+/// Exports have their own threads, so that paged reads never queue after them.
+async fn read_large<T: Send + 'static>(
+    node: &Node,
+    client: Client,
+    visits: u64,
+    read: impl Fn() -> T + Send + 'static,
+) -> Result<T, Status> {
+    if visits > EXPORT_KEYS {
+        node.pools().exports.run(client, read).await
     } else {
-        &node.pools().reads
-    })
+        node.read_long(client, read).await
+    }
 }
 
 /// Lets the transport evict an unread message: `encode` rebuilds it on the read pool when the client reads again.
@@ -145,7 +154,7 @@ fn reencoder(
         let (node, encode) = (node.clone(), encode.clone());
         Box::pin(async move {
             let task_node = node.clone();
-            let encoded = node.pools().reads.run(client, move || encode(&task_node)).await;
+            let encoded = node.read_long(client, move || encode(&task_node)).await;
             encoded.and_then(|encoded| encoded).map_err(to_retryable)
         })
     })
@@ -157,13 +166,11 @@ fn decode_range(message: Bytes) -> Result<pb::RangeRequest, Status> {
     Ok(request)
 }
 
-/// Reads in the calling task. `None` if the read is too large for that.
-fn try_range_inline(node: &Node, request: &pb::RangeRequest, started: Instant) -> Result<Option<Encoded>, Status> {
-    let Some(found) = node.store().range_if_short(request).transpose() else {
-        return Ok(None);
-    };
-    let header = node.header(found.as_ref().map_or(0, |response| response.revision));
-    finish_range(node, found, header, started).map(Some)
+/// `None` if the read is too large for a connection's task.
+fn try_short_range(node: &Node, request: &pb::RangeRequest, started: Instant) -> Option<Result<Encoded, Status>> {
+    let found = node.store().range_if_short(request).transpose()?;
+    let encoded = found.map(|response| encode_range_response(&response, node.header(response.revision)));
+    Some(finish_range(node, encoded, started))
 }
 
 fn encode_range_response(response: &mvcc::RangeResult, header: pb::ResponseHeader) -> Encoded {
@@ -173,15 +180,12 @@ fn encode_range_response(response: &mvcc::RangeResult, header: pb::ResponseHeade
     Encoded::from_chunks(response.encode_chunks(Some(header)))
 }
 
-fn finish_range(
-    node: &Node,
-    found: Result<mvcc::RangeResult, mvcc::MvccError>,
-    header: pb::ResponseHeader,
-    started: Instant,
-) -> Result<Encoded, Status> {
-    let result = found.map(|response| encode_range_response(&response, header));
-    node.metrics().mvcc_range_total.inc();
-    node.metrics().range_took(result.is_ok(), started.elapsed());
+fn finish_range<T>(node: &Node, result: Result<T, mvcc::MvccError>, started: Instant) -> Result<T, Status> {
+    // A cold read counts when it is repeated.
+    if result.is_ok() || !cold::has_given_up() {
+        node.metrics().mvcc_range_total.inc();
+        node.metrics().range_took(result.is_ok(), started.elapsed());
+    }
     result.map_err(|error| node.read_error(error))
 }
 
@@ -241,21 +245,15 @@ async fn send_chunks(
     let open = || std::future::ready(Ok(node.store().range_stream(request.clone())));
     let opened = node.read_authorized(caller, check, open).await;
     node.audit_stream(Method::RangeStream, caller, message, &opened);
-    let mut chunks = opened?;
+    let chunks = Arc::new(Mutex::new(opened?));
     let client = caller.client();
     loop {
         // The next chunk is read only when the client can accept it, so a stalled client holds no thread and at most
         // one chunk.
         responses.ready().await?;
-        let task_node = node.clone();
-        let next = move || {
-            let chunk = chunks
-                .next()
-                .map(|chunk| chunk.map(|chunk| stream_message(&task_node, client, chunk)));
-            (chunks, chunk)
-        };
-        let chunk;
-        (chunks, chunk) = node.pools().reads.run(client, next).await?;
+        let (task_node, chunks) = (node.clone(), chunks.clone());
+        let next = move || Some(chunks.lock().next()?.map(|chunk| stream_message(&task_node, client, chunk)));
+        let chunk = node.read_long(client, next).await?;
         let Some(chunk) = chunk.transpose().map_err(|error| node.read_error(error))? else {
             return Ok(());
         };
@@ -367,7 +365,7 @@ async fn check_reads(
     let validate = async || {
         let (task_node, txn) = (node.clone(), txn.clone());
         let validate = move || task_node.store().validate_txn(&txn).map_err(|error| task_node.read_error(error));
-        node.pools().reads.run(caller.client(), validate).await?
+        node.read_long(caller.client(), validate).await?
     };
     node.read_authorized(caller, check, validate).await
 }
@@ -382,7 +380,10 @@ async fn read_txn(node: Arc<Node>, caller: &Caller, request: pb::TxnRequest) -> 
 }
 
 async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> Result<Encoded, Status> {
-    if let Some(response) = node.store().txn_if_short(&request).map_err(|error| node.read_error(error))? {
+    let request = Arc::new(request);
+    let (store, txn) = (node.store().clone(), request.clone());
+    let short = node.read_short(client, move || store.txn_if_short(&txn)).await?;
+    if let Some(response) = short.map_err(|error| node.read_error(error))? {
         count_reads(&node, &request, &response);
         return Ok(finish_txn(&node, response));
     }
@@ -390,14 +391,14 @@ async fn txn_local(node: Arc<Node>, client: Client, request: pb::TxnRequest) -> 
         Some(pb::request_op::Request::RequestRange(range)) => Some(range),
         _ => None,
     });
-    let pool = pool_for(&node, ranges)?;
+    let visits = estimate_visits(&node, ranges)?;
     let task_node = node.clone();
     let read = move || {
         let response = task_node.store().txn(&request).map_err(|error| task_node.read_error(error))?;
         count_reads(&task_node, &request, &response);
         Ok(finish_txn(&task_node, response))
     };
-    pool.run(client, read).await?
+    read_large(&node, client, visits, read).await?
 }
 
 /// Updates the MVCC metrics. Each comparison counts as a range.

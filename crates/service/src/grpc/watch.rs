@@ -18,6 +18,7 @@ use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use world::Rng;
+use world::internal::cold::if_cached;
 
 use super::resume_points::ResumePoints;
 use super::streams::{Requests, Responses};
@@ -220,17 +221,26 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let polled = if stream.is_behind() {
-        let (task_node, stream, header) = (node.clone(), stream.clone(), *header);
-        let catch_up = move || {
-            let mut ready = Vec::new();
-            (stream.poll(task_node.store(), &header, &mut ready), ready)
-        };
-        let (polled, caught_up) = node.pools().reads.run(caller.client(), catch_up).await?;
-        ready.extend(caught_up);
-        polled
+    let is_behind = stream.is_behind();
+    let inline = if is_behind {
+        None
     } else {
-        stream.poll(node.store(), header, ready)
+        if_cached(|| stream.poll(node.store(), header, ready))
+    };
+    let polled = match inline {
+        Some(polled) => polled,
+        None => {
+            // An attempt that meets a cold page keeps the responses before it.
+            let polled_so_far = Arc::new(Mutex::new(Vec::new()));
+            let (store, stream, header, out) = (node.store().clone(), stream.clone(), *header, polled_so_far.clone());
+            let poll = move || stream.poll(&store, &header, &mut out.lock());
+            let polled = match is_behind {
+                true => node.read_long(caller.client(), poll).await?,
+                false => node.read_cold(caller.client(), poll).await?,
+            };
+            ready.append(&mut polled_so_far.lock());
+            polled
+        }
     };
     node.check_trusted()?;
     polled.map_err(|error| match node.notice_damage() {

@@ -89,6 +89,10 @@ impl Node {
         self.committer.failed_compaction.store(revision, Ordering::Release);
     }
 
+    pub(crate) fn is_compaction_awaited(&self) -> bool {
+        self.compactions.receiver_count() > 0
+    }
+
     pub(crate) fn is_compacting(&self) -> bool {
         *self.compactions.borrow() > 0
     }

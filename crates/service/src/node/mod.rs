@@ -6,6 +6,7 @@
 mod audit;
 mod budget;
 mod callers;
+mod cold;
 mod committer;
 mod condition;
 mod diagnostics;
@@ -26,7 +27,6 @@ use ::audit::Audit;
 use api::pb::etcdserverpb::ResponseHeader;
 use api::pb::quorate::BackupStatusResponse;
 use api::{ClusterId, MemberId, Status};
-use backend::{Bucket, schema};
 use bytes::Bytes;
 use config::Config;
 use config::internal::Feature;
@@ -154,6 +154,7 @@ pub struct Node {
     log: Arc<Combiner<LogCommand>>,
     apply: Arc<Combiner<ApplyCommand>>,
     committer: Committer,
+    cold_pools: cold::ColdPools,
     /// Dropped last: when their threads have exited, all else is released.
     pools: Pools,
 }
@@ -239,6 +240,7 @@ impl Node {
             log: queues.log.clone(),
             apply: queues.apply.clone(),
             committer: Committer::new(queues.commit.0.clone()),
+            cold_pools: cold::ColdPools::start(),
             pools: Pools::start(),
         }
     }
@@ -384,6 +386,9 @@ pub fn encode(message: &impl Message) -> Bytes {
 
 /// The database's schema version; empty if it records none.
 pub fn storage_version(node: &Node) -> String {
-    let value = node.backend().view().get(Bucket::Meta, schema::STORAGE_VERSION).ok().flatten();
-    value.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
+    let recorded = node
+        .cluster()
+        .storage_version()
+        .filter(|version| (version.major, version.minor) > (3, 5));
+    recorded.map(|version| version.to_string()).unwrap_or_default()
 }

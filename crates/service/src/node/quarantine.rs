@@ -178,8 +178,8 @@ impl Node {
         self.damage_error("its data differs from that of the other members, or cannot be verified")
     }
 
-    /// Refuses a write that this member could not apply.
-    pub(super) fn check_applicable(&self, request: &Request) -> Result<(), Status> {
+    /// Whether a write must pass [`Node::check_applicable`].
+    pub(super) fn may_be_inapplicable(&self, request: &Request) -> bool {
         let reads_pair = |compare: &Compare| matches!(compare.target(), CompareTarget::Value | CompareTarget::Lease);
         let keeps_pair = |put: &PutRequest| put.ignore_value || put.ignore_lease;
         let may_read_pair = |operation: &RequestOp| match &operation.request {
@@ -194,14 +194,22 @@ impl Node {
             _ => false,
         };
         // A member without peers could never get past such an entry, so it does not wait for known damage.
-        let is_due = self.condition().is_quarantined() || depends_on_pair && !self.has_other_voters();
-        let checked = match request {
-            _ if !is_due => Ok(()),
-            Request::Put(put) => self.store().check_put_inputs(put),
-            Request::Txn(txn) => self.store().check_txn_inputs(txn),
+        self.condition().is_quarantined() || depends_on_pair && !self.has_other_voters()
+    }
+
+    /// Refuses a write that this member could not apply.
+    pub(super) async fn check_applicable(
+        &self,
+        client: crate::queues::Client,
+        request: &Request,
+    ) -> Result<(), Status> {
+        let (store, request) = (self.store().clone(), request.clone());
+        let check = move || match &request {
+            Request::Put(put) => store.check_put_inputs(put),
+            Request::Txn(txn) => store.check_txn_inputs(txn),
             _ => Ok(()),
         };
-        checked.map_err(|error| self.read_error(error))
+        self.read_short(client, check).await?.map_err(|error| self.read_error(error))
     }
 
     /// Runs `verify` on a copy of the database that is about to leave this member. It blocks for a whole scan.

@@ -64,7 +64,9 @@ impl Node {
             self.protect_settings(caller, &request).await?;
         }
         check_settings(&request)?;
-        self.check_applicable(&request)?;
+        if self.may_be_inapplicable(&request) {
+            Box::pin(self.check_applicable(caller.client(), &request)).await?;
+        }
         let verdict = self.prefix_quotas().check(&self.state, &request, View::Local, || self.now());
         let reservation = match verdict.map_err(|error| self.read_error(error))? {
             Verdict::Admit(reservation, warnings) if warnings.is_empty() => reservation,

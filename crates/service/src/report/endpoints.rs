@@ -101,7 +101,11 @@ impl StatusSource for MemberEndpoints {
                 limit: 1,
                 ..RangeRequest::default()
             };
-            node.store().range(&request).map(drop).map_err(|error| error.to_string())
+            let store = node.store().clone();
+            let read = move || store.range(&request).map(drop).map_err(|error| error.to_string());
+            node.read_short(crate::queues::Client::Itself, read)
+                .await
+                .map_err(|status| status.message.into_owned())?
         })
     }
 

@@ -167,7 +167,9 @@ fn build_node(
         priority: config.leader_priority as u32,
         delays: fitness::Delays::DEFAULT,
     });
-    http2::set_response_budget(host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize);
+    let response_budget = host::memory_budget(http2::DEFAULT_RESPONSE_BUDGET as u64) as usize;
+    http2::set_response_budget(response_budget);
+    state.store.watch_hub().set_overflow_budget(response_budget);
     log_start(opened.member_id, &opened.cluster);
     let machines = Machines {
         replicator,
@@ -227,7 +229,7 @@ fn settings(config: &Config, disk: DynDisk) -> Settings {
         tick: config.heartbeat(),
         batch_interval: config.batch_interval(),
         paces_commits: config.backend_batch_interval.nanos() == 0,
-        compaction_pause: config.compaction_sleep(),
+        compaction_pause: config.compaction_sleep_interval.to_std(),
         auto_defrag: config.auto_defrag,
     }
 }

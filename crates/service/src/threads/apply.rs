@@ -7,14 +7,16 @@ use std::time::Instant;
 use api::MemberId;
 use api::pb::raftpb::Snapshot;
 use crossbeam_channel::Sender;
-use member::apply::{Applier, ApplyError, ApplyOutcome, is_short};
+use member::apply::{Applier, ApplyError, ApplyOutcome};
 use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
 use member::duties::Duties;
+use member::internal::is_short_and_warm;
 use member::replicate::{Input, Proposal};
 use member::request::{self, Request};
 use member::snapshot::Incoming;
 use telemetry::log::{self, field};
 use tokio::sync::{oneshot, watch};
+use world::internal::cold;
 
 use super::compact::CompactionQueue;
 use super::fatal;
@@ -26,12 +28,12 @@ use crate::report::{changes, quotas};
 const MAX_INLINE_ENTRIES: usize = 16;
 
 /// Whether the commands are cheap enough to run inline.
-fn all_short(commands: &[ApplyCommand]) -> bool {
+fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
     let mut count = 0;
     commands.iter().all(|command| match command {
         ApplyCommand::Entries(entries) => {
             count += entries.len();
-            count <= MAX_INLINE_ENTRIES && entries.iter().all(is_short)
+            count <= MAX_INLINE_ENTRIES && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
         }
         ApplyCommand::Reads(..) => true,
         ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
@@ -45,7 +47,9 @@ pub(crate) fn step_and_apply_inline(node: &Node, step: impl FnOnce()) {
     let applier = if node.is_database_behind() { None } else { node.apply().claim() };
     step();
     if let Some(applier) = applier {
-        applier.drive_if(all_short);
+        cold::assume_cached(|| {
+            applier.drive_if(|commands| cold::if_cached(|| all_short(node, commands)) == Some(true))
+        });
     }
 }
 

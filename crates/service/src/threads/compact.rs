@@ -57,20 +57,13 @@ impl CompactionQueue {
     }
 }
 
-/// The bytes received from clients, and the commit index. If either changes, the member is serving requests.
-fn activity(node: &Node) -> (u64, u64) {
-    (
-        node.metrics().network_client_grpc_received_bytes_total.get(),
-        node.progress().committed().0,
-    )
-}
-
-/// Runs compactions until the queue is closed. It sleeps for `pause` between slices, but only while the member is
-/// serving requests.
+/// Runs compactions until the queue is closed. A `pause` other than zero is `--compaction-sleep-interval`. Like the
+/// budget that it replaces, it applies only while the member is serving requests.
 pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
-    let mut last_activity = activity(node);
+    let mut last_started: Option<Instant> = None;
     'jobs: while let Some(mut compaction) = queue.wait() {
         let started = Instant::now();
+        let interval = last_started.replace(started).map(|last| started - last);
         let revision = compaction.job.revision();
         let metrics = node.metrics();
         let hash = loop {
@@ -91,9 +84,12 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                     if compaction.job.needs_commit() {
                         wait_for_commit(node);
                     }
-                    let current_activity = activity(node);
-                    if current_activity != last_activity {
-                        last_activity = current_activity;
+                    let is_awaited = node.is_compaction_awaited() || queue.next.lock().is_some();
+                    let urgency = node.urgency_of_space().for_compaction(is_awaited, started.elapsed(), interval);
+                    let budgeted = node.pause_after(slice.elapsed(), urgency);
+                    if pause.is_zero() {
+                        std::thread::sleep(budgeted);
+                    } else if !budgeted.is_zero() && !compaction.job.is_within_slice() {
                         std::thread::sleep(pause);
                     }
                 }

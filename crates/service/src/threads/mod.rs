@@ -79,6 +79,7 @@ pub struct Settings {
     pub batch_interval: Duration,
     /// An interval with little to commit may be skipped.
     pub paces_commits: bool,
+    /// With zero, the budget for background work sets the pauses.
     pub compaction_pause: Duration,
     /// `--auto-defrag`.
     pub auto_defrag: bool,
@@ -99,8 +100,12 @@ fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
     telemetry::log::fatal(message, &[field("error", error.to_string())]);
 }
 
+/// For a state machine that must not wait for reads of the database.
 fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machine: M, tick: Option<Tick<M::Command>>) {
-    spawn(name, move || queue.run(machine, tick));
+    spawn(name, move || {
+        world::internal::cold::mark_event_loop();
+        queue.run(machine, tick);
+    });
 }
 
 /// Starts the thread that sends events to many watchers, so that the applier does not wait for them.
@@ -179,7 +184,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
         interval: DUTY_INTERVAL,
         command: || ApplyCommand::Duty,
     };
-    spawn_driver("apply", queues.apply, apply_machine, Some(duties));
+    spawn("apply", move || queues.apply.run(apply_machine, Some(duties)));
 
     let commit_thread = CommitThread {
         defrag_callers: Vec::new(),

@@ -56,7 +56,10 @@ impl PeerTransport {
         let thread_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let runtime = thread_runtime.handle().clone();
         let (_stop, stopped) = oneshot::channel::<()>();
-        ::host::threads::spawn("peers", move || drop(thread_runtime.block_on(stopped)))?;
+        ::host::threads::spawn("peers", move || {
+            world::internal::cold::mark_event_loop();
+            drop(thread_runtime.block_on(stopped));
+        })?;
         let node = host.node.clone();
         let peer_config = peer::Config {
             id: node.member_id(),

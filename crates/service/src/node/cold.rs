@@ -1,0 +1,62 @@
+//! Passes reads that meet a cold page to threads that only wait for the disk. A read may therefore run twice.
+
+use api::Status;
+use world::internal::cold::if_cached;
+
+use super::Node;
+use crate::queues::{Client, Pool};
+
+/// Enough requests to keep a network volume busy, and few enough that a sync of the WAL does not queue long after them.
+const SHORT_READ_THREADS: usize = 12;
+/// Each of these has a whole group of requests in flight.
+const LONG_READ_THREADS: usize = 4;
+
+/// There are two, so that a get or a watch never queues after a list.
+pub(super) struct ColdPools {
+    short: Pool,
+    long: Pool,
+}
+
+impl ColdPools {
+    pub fn start() -> ColdPools {
+        ColdPools {
+            short: Pool::start("disk", SHORT_READ_THREADS, false),
+            long: Pool::start("disk-long", LONG_READ_THREADS, true),
+        }
+    }
+}
+
+impl Node {
+    /// For a short read that has already met a cold page.
+    pub(crate) async fn read_cold<T: Send + 'static>(
+        &self,
+        client: Client,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        self.cold_pools.short.run(client, read).await
+    }
+
+    /// Runs a short read on this thread, unless it needs the disk.
+    pub(crate) async fn read_short<T: Send + 'static>(
+        &self,
+        client: Client,
+        read: impl Fn() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        match if_cached(&read) {
+            Some(result) => Ok(result),
+            None => self.read_cold(client, read).await,
+        }
+    }
+
+    /// Runs a long read on the read pool, unless it needs the disk.
+    pub(crate) async fn read_long<T: Send + 'static>(
+        &self,
+        client: Client,
+        read: impl Fn() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        match self.pools.reads.run(client, move || if_cached(&read).ok_or(read)).await? {
+            Ok(result) => Ok(result),
+            Err(read) => self.cold_pools.long.run(client, read).await,
+        }
+    }
+}
