@@ -415,6 +415,7 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
         ignores_backup: flags.flag("ignore-backup"),
     };
+    world::internal::survive_read_errors().map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
     recover_with(&disk(), &request, &options, log::line)
 }
 

@@ -209,7 +209,7 @@ class Operator:
                 return [next((other for other in self._with_data if str(other.data_dir) in command), host)]
             if block := printed.next_block(output):
                 command = block
-            elif "nothing is lost" in output:
+            elif "Start the members with these directories as usual" in output:
                 return self._hosts
             elif "no data is left" in output.lower():
                 self.story.is_no_data_reported = True

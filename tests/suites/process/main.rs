@@ -5,6 +5,7 @@ mod audit;
 mod auth;
 mod auto_join;
 mod backup;
+mod bad_sector;
 mod diagnostics;
 mod disaster_recovery;
 mod discovery;

@@ -135,6 +135,14 @@ impl Journal {
         let label = db.label().ok();
         let mut proven_entries = 0;
         while let Some((frame, end)) = next {
+            // The previous commit is two frames behind if the one after the last was interrupted.
+            if is_read_only
+                && matches!(&last, Some((Frame { fingerprint: found, .. }, _)) if *found == fingerprint)
+                && frame.fingerprint != fingerprint
+            {
+                self.was_ahead = true;
+                break;
+            }
             let is_labeled = Some(end.label()) == label;
             next = reader.next().map_err(unusable)?;
             // The last frame may announce a commit that did not complete.

@@ -7,7 +7,7 @@ use world::{DynDisk, OpenMode};
 use super::frame::Reader;
 use super::record_sum;
 use super::table::Position;
-use crate::{ReadView, RevisionKey};
+use crate::{Bucket, ReadView, RevisionKey, open, schema};
 
 /// The consistent index of the last readable frame.
 pub fn last_consistent_index(disk: &DynDisk, path: &Path) -> Option<u64> {
@@ -36,4 +36,52 @@ pub fn confirms(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
         }
     }
     result
+}
+
+/// Whether the file has gone beyond the consistent index of `view`, and had a higher revision at that index. The database
+/// is then of another history, such as the snapshot from which this cluster was restored. `None` if either is unreadable.
+pub fn had_more_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
+    let applied = view.applied()?.0.0;
+    let revision = open::newest_revision(view.base())
+        .ok()?
+        .map_or(0, |key| key.revision.main)
+        .max(compact_revision(view)?);
+    let file = disk.open(path, OpenMode::Read).ok()?;
+    let mut reader = Reader::new(&*file, file.len().ok()?).ok()?;
+    let (mut newest, mut newest_at_index) = (0, 0);
+    loop {
+        let (frame, _) = reader.next().ok()??;
+        newest = frame.added().last().map_or(newest, |(entry, _)| entry.position.key().revision.main);
+        match frame.consistent_index {
+            // Only the last frame of a rewrite describes a commit.
+            _ if frame.fingerprint == 0 => {}
+            index if index <= applied => newest_at_index = newest,
+            // An entry adds at most one revision.
+            index => {
+                return Some(newest_at_index.max(newest.saturating_sub_unsigned(index - applied)) > revision.max(1));
+            }
+        }
+    }
+}
+
+/// Whether `view`, an earlier commit of the file's database, lacks a revision that no compaction can have deleted.
+pub fn lacks_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
+    let file = disk.open(path, OpenMode::Read).ok()?;
+    let mut reader = Reader::new(&*file, file.len().ok()?).ok()?;
+    let (keys, newest) = (view.keys().ok()?, open::newest_revision(view.base()).ok()?);
+    let (mut missing, mut index) = (std::collections::BTreeSet::new(), 0);
+    while let Ok(Some((frame, _))) = reader.next() {
+        let added = frame.added().map(|(entry, _)| entry.position.key());
+        missing.extend(added.filter(|key| Some(*key) <= newest && !keys.is_stored(*key)));
+        frame.deleted().for_each(|position| _ = missing.remove(&position.key()));
+        index = frame.consistent_index;
+    }
+    // A file that is behind lacks the latest deletes.
+    let compacted = if index > view.applied()?.0.0 { 0 } else { compact_revision(view)? };
+    Some(missing.last().is_some_and(|key| key.revision.main > compacted))
+}
+
+fn compact_revision(view: &ReadView) -> Option<i64> {
+    let stored = view.get(Bucket::Meta, schema::SCHEDULED_COMPACT).ok()?;
+    stored.map_or(Some(0), |key| Some(RevisionKey::parse(&key)?.revision.main))
 }

@@ -110,7 +110,8 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         if let Some(reason) = divergence::find(disk, &ours, choice) {
             return Err(refusals::divergent(&reason, &ours, request, options, &report));
         }
-        if choice.has_quorum() {
+        let is_backup_ahead = || backup_check::compare(disk, &ours, Some(choice), options).ahead.is_some();
+        if choice.has_quorum() && !(choice.may_have_lost_writes() && is_backup_ahead()) {
             return Err(refusals::intact_quorum(choice, &ours, &report));
         }
     }

@@ -11,6 +11,9 @@ use super::{DEFAULT_BUMP, Options, Recover, display_name};
 use crate::Failure;
 use crate::print::shell_word;
 
+const CUT_OFF: &str = "Possible data loss: a WAL is damaged or cut off at its end. After a power failure, no write in \
+    that part was acknowledged. After a bad copy or a disk fault, some may have been.\n";
+
 /// The command line for these flags.
 pub fn command(request: &Recover, options: &Options) -> String {
     let mut text = "etcdutl recover".to_owned();
@@ -79,8 +82,12 @@ pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options:
 
 pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], report: &str) -> Failure {
     let (intact, voters) = (choice.intact.len(), choice.voters());
+    let (verdict, warning) = match choice.may_have_lost_writes() {
+        true => ("a recovery would keep nothing more", CUT_OFF),
+        false => ("nothing is lost", ""),
+    };
     let text = format!(
-        "nothing is lost: {intact} of {voters} voters are intact, and {} are a quorum",
+        "{verdict}: {intact} of {voters} voters are intact, and {} are a quorum",
         choice.quorum()
     );
     let intact = ours.iter().filter(|found| found.is_intact()).map(|found| &found.overview);
@@ -99,7 +106,7 @@ pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], report: &str) -> Fai
         format!(". Then replace the others:{replace}")
     };
     Failure::new(text).advise(format!(
-        "{report}Start the members with these directories as usual: {}{then}",
+        "{report}{warning}Start the members with these directories as usual: {}{then}",
         dirs.join(", ")
     ))
 }
@@ -114,7 +121,7 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
         ),
         None => (
             "no intact database was found",
-            "restore a snapshot or backup (etcdutl snapshot restore)".to_owned(),
+            "restore a snapshot or backup (etcdutl snapshot restore; the recovery guide shows how to add the WAL to a snapshot)".to_owned(),
         ),
     };
     Failure::new(text).advise(format!(
@@ -129,8 +136,10 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
 pub fn nothing_left(report: &str, backup: &str) -> Failure {
     Failure::new("no intact database was found").advise(format!(
         "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
-         with --compare or --wal-dir, or restore the last snapshot or backup: etcdutl snapshot restore. \
-         Without one, bbolt surgery on a copy may save a part of a corrupt database. To begin again without data, move the \
+         with --compare or --wal-dir. If a WAL is left, move member/snap/db aside, copy a snapshot of this cluster \
+         there, and run this command again, so that the WAL can add the later writes. Otherwise, restore the last \
+         snapshot or backup: etcdutl snapshot restore. Without one, bbolt surgery on a copy may save a part of a corrupt \
+         database. To begin again without data, move the \
          data and WAL directories aside"
     ))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use world::{DynDisk, OpenMode};
 
-use super::assessment::{Assessment, Plan, Source, unused_path};
+use super::assessment::{Assessment, Plan, Source, copy_readable, unused_path};
 use super::wal_scan::WalScan;
 use super::{Config, OpenError, database, refuse};
 
@@ -87,7 +87,7 @@ fn lossless_plan(found: &Assessment, last: u64) -> Result<Plan, OpenError> {
 fn keep(disk: &DynDisk, path: &Path) -> std::io::Result<PathBuf> {
     let kept = unused_path(disk, &path.with_extension("broken"));
     let (from, to) = (disk.open(path, OpenMode::Read)?, disk.open(&kept, OpenMode::CreateNew(0o600))?);
-    let copied = to.copy_from(&*from, 0, from.len()?).and_then(|()| to.sync_data());
+    let copied = copy_readable(&*from, &*to).and_then(|_| to.sync_data());
     copied.inspect_err(|_| drop(disk.remove_file(&kept)))?;
     disk.sync_name(&kept).map(|()| kept)
 }

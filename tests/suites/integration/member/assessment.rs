@@ -362,3 +362,40 @@ fn the_only_member_does_not_start_empty_beside_its_snap_files() {
     state.retain(|path, _| !path.starts_with(config().snap_dir()));
     assert_eq!(started(&disk_with(&state)), Ok(1));
 }
+
+#[test]
+fn a_previous_commit_that_lacks_a_revision_is_doubted_even_after_an_interrupted_commit() {
+    for is_rewritten in [false, true] {
+        let (_, mut state) = older_and_newer();
+        let checksums = config().member_dir().join("checksums");
+        let mut intact = state.clone();
+        intact.retain(|path, _| !is_rewritten || *path != checksums);
+        let disk = disk_with(&intact);
+        Node::start(&disk.dyn_disk(), &config(), 2 << 20).unwrap().commit().unwrap();
+        state.insert(checksums.clone(), disk.read_file(&checksums).unwrap());
+        let has_key = |page: &&mut [u8]| page.windows(6).any(|found| found == key(20).as_bytes());
+        for leaf in state.get_mut(&config().db_path()).unwrap().chunks_mut(PAGE).filter(has_key) {
+            // The number of its records.
+            leaf[10] -= 1;
+        }
+        assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
+    }
+}
+
+#[test]
+fn a_database_with_fewer_revisions_at_its_raft_index_is_refused() {
+    let disk = SimDisk::new();
+    let mut node = Node::start(&disk.dyn_disk(), &config(), 1).unwrap();
+    (1..=10).for_each(|number| put(&mut node, number));
+    let nothing = pb::DeleteRangeRequest {
+        key: "none".into(),
+        ..Default::default()
+    };
+    (11..=41).for_each(|_| drop(node.request(Body::DeleteRange, &nothing).unwrap()));
+    node.commit().unwrap();
+    let (_, mut state) = older_and_newer();
+    state.insert(config().db_path(), disk.read_file(&config().db_path()).unwrap());
+    let error = started(&disk_with(&state)).unwrap_err();
+    assert!(error.contains("from before a restore"), "{error}");
+    assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
+}

@@ -63,3 +63,14 @@ fn a_database_from_before_a_restore_does_not_win_by_its_index() {
     cluster.change_database(1, |batch| batch.put(Bucket::Meta, schema::CONSISTENT_INDEX, schema::encode_u64(99)));
     assert_refused(cluster.recover(&[0, 1]), &["but a lower revision"]);
 }
+
+#[test]
+fn a_wal_that_is_cut_off_is_not_called_lossless() {
+    let cluster = Cluster::new(1, "token");
+    cluster.put(0, 5);
+    let segment = cluster.dir(0).join("member/wal/0000000000000000-0000000000000000.wal");
+    let bytes = fs::read(&segment).unwrap();
+    fs::write(&segment, &bytes[..bytes.windows(5).position(|found| found == b"new 3").unwrap()]).unwrap();
+    let result = recover_with_options(&cluster, &cluster.dir(0), &[], &recover::Options::default());
+    assert_refused(result, &["a recovery would keep nothing more", "Possible data loss"]);
+}

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use backend::Options;
-use backend::internal::{confirms, previous_commit};
+use backend::internal::{confirms, had_more_revisions, lacks_revisions, previous_commit};
 use world::DynDisk;
 
 use super::log::EntryId;
@@ -84,6 +84,7 @@ impl Base {
                 ..read_only()
             };
             let mut database = Database::open(&disk, &path, options)?;
+            check_same_history(&disk, config, &database)?;
             let revision = database.load(&disk, config, &mut Vec::new())?.store.revision();
             let (backend, members) = (database.backend, database.state);
             let last = EntryId {
@@ -105,7 +106,7 @@ impl Base {
             return separate_damage(load(None));
         }
         // A rewritten checksum file describes only the last commit, so the load would not compare this one with it.
-        if source == Source::Previous && is_confirmed(&disk, config, &path) == Some(false) {
+        if source == Source::Previous && differs_from_later_checksums(&disk, config, &path) {
             let doubt = Some(DIFFERS.to_owned());
             return Ok(separate_damage(load(None))?.map(|base| Base { doubt, ..base }));
         }
@@ -132,6 +133,24 @@ impl Base {
 pub(super) fn is_confirmed(disk: &DynDisk, config: &Config, path: &Path) -> Option<bool> {
     let database = Database::open(disk, path, read_only()).ok()?;
     confirms(disk, &config.member_dir().join("checksums"), &database.backend.view())
+}
+
+fn differs_from_later_checksums(disk: &DynDisk, config: &Config, path: &Path) -> bool {
+    let is_incomplete = |database: Database| {
+        lacks_revisions(disk, &config.member_dir().join("checksums"), &database.backend.view()) == Some(true)
+    };
+    is_confirmed(disk, config, path) == Some(false) || Database::open(disk, path, read_only()).is_ok_and(is_incomplete)
+}
+
+/// A restore restarts the Raft index. So an earlier snapshot can seem to fit the WAL, and skip its first entries.
+pub(super) fn check_same_history(disk: &DynDisk, config: &Config, database: &Database) -> Result<(), OpenError> {
+    let (backend, checksums) = (&database.backend, config.member_dir().join("checksums"));
+    if backend.lacks_checksums() && had_more_revisions(disk, &checksums, &backend.view()) == Some(true) {
+        let problem =
+            "it lacks revisions that this member had at the same Raft index, so it may be from before a restore";
+        return Err(backend::BackendError::Damaged(problem.to_owned()).into());
+    }
+    Ok(())
 }
 
 pub(super) fn read_only() -> Options {

@@ -27,6 +27,7 @@ pub use advice::{accept_command, shell_word, unused_path};
 pub(crate) use advice::{quarantine_advice, without_data};
 pub use base::{Base, Source};
 pub use log::{Digest, EntryId, Log, Run};
+pub(super) use plan::copy_readable;
 pub use plan::{Leg, Plan};
 pub use start::rollback_warning;
 

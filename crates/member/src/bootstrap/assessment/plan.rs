@@ -7,7 +7,8 @@ use std::path::Path;
 
 use api::pb::raftpb::Entry;
 use wal::internal::{Found, salvage};
-use world::{DynDisk, OpenMode};
+use world::internal::is_io_error;
+use world::{DiskFile, DynDisk, OpenMode};
 
 use super::base::is_confirmed;
 use super::{Assessment, Base, Digest, EntryId, Run, Source};
@@ -168,7 +169,13 @@ impl Plan {
         let to = disk.open(path, OpenMode::CreateNew(0o600)).map_err(failed)?;
         if let Some((source, original)) = self.base.source.locate(disk, &self.owner) {
             let from = source.open(&original, OpenMode::Read).map_err(self.owner.disk_error())?;
-            from.len().and_then(|len| to.copy_from(&*from, 0, len)).map_err(failed)?;
+            if !copy_readable(&*from, &*to).map_err(failed)? {
+                // The unreadable blocks are free pages only if the base still verifies.
+                let again = Base::read(disk, &self.owner, self.base.source.clone())?;
+                if !again.is_ok_and(|base| base.doubt.is_none()) {
+                    return changed(&original);
+                }
+            }
         }
         to.sync_data().map_err(failed)?;
         drop(to);
@@ -231,6 +238,25 @@ impl Leg {
         result?;
         if next <= until { changed(&self.owner.wal_dir()) } else { Ok(()) }
     }
+}
+
+/// Copies a file, with zeros for the blocks that the disk cannot read. Returns whether it could read all.
+pub(in crate::bootstrap) fn copy_readable(from: &dyn DiskFile, to: &dyn DiskFile) -> std::io::Result<bool> {
+    const BLOCK_BYTES: u64 = 4096;
+    let len = from.len()?;
+    match to.copy_from(from, 0, len) {
+        Err(error) if is_io_error(&error) => {}
+        result => return result.map(|()| true),
+    }
+    for offset in (0..len).step_by(BLOCK_BYTES as usize) {
+        let block = &mut [0; BLOCK_BYTES as usize][..BLOCK_BYTES.min(len - offset) as usize];
+        match from.read_exact_at(block, offset).or_else(|_| from.read_exact_at(block, offset)) {
+            Err(error) if is_io_error(&error) => block.fill(0),
+            result => result?,
+        }
+        to.write_at(block, offset)?;
+    }
+    Ok(false)
 }
 
 fn changed(path: &Path) -> Result<(), OpenError> {

@@ -3,8 +3,10 @@
 use backend::Options;
 use world::DynDisk;
 
+use super::base::check_same_history;
 use super::log::Log;
 use crate::bootstrap::database::{Database, exists, is_nonempty};
+use crate::bootstrap::restore::FIRST_TERM;
 use crate::bootstrap::wal_scan::{WalScan, named_snapshot};
 use crate::bootstrap::{Config, OpenError, Opened, create, ids_of, lost, refuse, replay, second_wal};
 use crate::cluster::State;
@@ -48,6 +50,14 @@ pub(in crate::bootstrap) fn examine(
         return Ok((Fitting::Received(index), Some(scan)));
     }
     check_wal(disk, config, &scan, stored.as_deref())?;
+    // The WAL of a later restore, copied over the directory, has not yet had a leader.
+    let has_run = scan.scanned.content()?.hard_state.term() > FIRST_TERM.0;
+    if let Some(stored) = &stored
+        && has_run
+        && !config.force_new_cluster
+    {
+        check_same_history(disk, config, stored)?;
+    }
     Ok((stored.map_or(Fitting::Empty, Fitting::Stored), Some(scan)))
 }
 
