@@ -35,16 +35,30 @@ pub async fn damage(spec: &MemberSpec) {
     places.iter().for_each(|at| file.write_all_at(b"7", *at as u64 + 9).unwrap());
 }
 
-/// A value that has its own page, which no commit moves while the test damages it.
-fn setting() -> String {
+/// A value that is larger than a page.
+pub fn setting() -> String {
     format!("{}replicas=3", " ".repeat(9000))
+}
+
+/// Commits the database. A defragmentation would commit several times.
+pub async fn commit_once(cluster: &Cluster, index: usize) {
+    let _: pb::HashResponse = cluster
+        .call(index, "/etcdserverpb.Maintenance/Hash", &pb::HashRequest::default())
+        .await;
 }
 
 /// Writes the setting, and waits until every member reads it from its file.
 pub async fn write_setting(cluster: &Cluster) {
-    cluster.put(cluster.running()[0], "setting", &setting()).await;
+    let first = cluster.running()[0];
+    cluster.put(first, "setting", &setting()).await;
+    // If only the last commit had the value, a lone member would salvage it at startup, and not be quarantined.
+    commit_once(cluster, first).await;
     for index in cluster.running() {
         cluster.put(index, "other", "intact").await;
+    }
+    for index in cluster.running() {
+        // Each put is applied first, because a later commit could move the value while the test damages it.
+        cluster.get(index, "other", false).await;
         let defragment = pb::DefragmentRequest::default();
         let _: pb::DefragmentResponse = cluster.call(index, "/etcdserverpb.Maintenance/Defragment", &defragment).await;
     }
