@@ -52,3 +52,21 @@ pub async fn announce(config: &Config, peers: Peers, reason: String) {
     let urls: Vec<String> = others.flat_map(|(_, urls)| urls).map(ToString::to_string).collect();
     join_all(urls.iter().map(|url| peers.request(url, &call, TIMEOUT))).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_is_sent_in_full_or_not_at_all() {
+        // One of the two limits falls inside a character.
+        for advice in ["run `a`", "run `ab`"] {
+            let reason = with_advice("é".repeat(1000), Some(advice));
+            assert!(
+                reason.len() <= 1024 && reason.ends_with(&format!("é. Next step: {advice}")),
+                "{reason}"
+            );
+        }
+        assert_eq!(with_advice("error".to_owned(), Some(&"x".repeat(1000))), "error");
+    }
+}
