@@ -1,5 +1,7 @@
 //! Continuous backup of real members: point-in-time recovery, restoring a lost cluster, retention and repair.
 
+mod forks;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

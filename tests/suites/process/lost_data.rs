@@ -3,9 +3,10 @@
 use std::fs;
 
 use api::pb::etcdserverpb as pb;
+use api::pb::quorate::{ReportRequest, ReportResponse};
 
 use testkit::cluster::{Cluster, MEMBER_ADD, MEMBER_REMOVE};
-use testkit::wait::{WAIT_TIMEOUT, wait_for_log};
+use testkit::wait::{WAIT_TIMEOUT, until, wait_for_log};
 
 /// Returns the last two lines of the log.
 fn refused_start(cluster: &Cluster, index: usize) -> String {
@@ -89,4 +90,24 @@ async fn a_damaged_member_names_the_next_step() {
     let database = fs::File::options().write(true).open(member.join("snap/db")).unwrap();
     database.set_len(3000).unwrap();
     assert_advises("file size too small");
+}
+
+/// The doctor reads it from their reports.
+#[tokio::test]
+async fn a_damaged_member_tells_the_others_its_next_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(2, "key", "value").await;
+    cluster.members[2].take().unwrap().terminate();
+    fs::remove_dir_all(cluster.specs[2].data.join("member/wal")).unwrap();
+    // Each start sends it once, with a short timeout.
+    let reported = async || {
+        let refusal = refused_start(&cluster, 2);
+        let report: ReportResponse = cluster.call(0, "/quorate.v1.Diagnostics/Report", &ReportRequest::default()).await;
+        let event = report.events.into_iter().find(|event| event.kind == "peer-failed");
+        event.map(|event| (refusal, event.detail)).ok_or("no failed start is reported")
+    };
+    let (refusal, detail) = until(reported, || cluster.log(2)).await;
+    let (_, step) = detail.split_once(" Next step: ").expect(&detail);
+    assert!(refusal.contains(&format!(" Next step: {step}\"")), "{step}\n{refusal}");
 }

@@ -45,6 +45,7 @@ mod repair;
 mod request_limits;
 mod requests;
 mod restarts;
+mod salvage;
 mod shadow;
 mod slow_readers;
 mod space_reclamation;

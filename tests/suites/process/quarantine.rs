@@ -27,12 +27,12 @@ async fn compact_as_advised(cluster: &Cluster, refusal: &str) {
     let _: pb::CompactionResponse = cluster.call(0, "/etcdserverpb.KV/Compact", &compaction).await;
 }
 
-async fn add_voter(cluster: &Cluster) -> Result<pb::MemberAddResponse, String> {
+async fn add_voter(cluster: &Cluster, index: usize) -> Result<pb::MemberAddResponse, String> {
     let request = pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
         is_learner: false,
     };
-    cluster.try_call(0, "/etcdserverpb.Cluster/MemberAdd", &request).await
+    cluster.try_call(index, "/etcdserverpb.Cluster/MemberAdd", &request).await
 }
 
 async fn commit(cluster: &Cluster) {
@@ -48,13 +48,13 @@ async fn a_lone_member_adds_no_member_until_its_corrupt_history_is_compacted() {
     cluster.put(0, "setting", "overwritten").await;
     commit(&cluster).await;
     damage(&cluster.specs[0]).await;
-    let refusal = add_voter(&cluster).await.unwrap_err();
+    let refusal = add_voter(&cluster, 0).await.unwrap_err();
     cluster.put(0, "other", "later").await;
     compact_as_advised(&cluster, &refusal).await;
     wait_for_line(&cluster, 0, ENDED).await;
     wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 0").await;
     assert!(!cluster.specs[0].data.join("member/quarantine").exists());
-    add_voter(&cluster).await.unwrap();
+    add_voter(&cluster, 0).await.unwrap();
 }
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn a_corrupt_key_in_a_superseded_revision_stops_neither_startup_nor_compac
         assert_eq!(cluster.get(0, "replicas=3", false).await.as_deref(), Some("overwritten"));
         assert_eq!(cluster.get(0, "replicas=7", false).await, None);
     }
-    compact_as_advised(&cluster, &add_voter(&cluster).await.unwrap_err()).await;
+    compact_as_advised(&cluster, &add_voter(&cluster, 0).await.unwrap_err()).await;
     wait_for_line(&cluster, 0, ENDED).await;
 }
 
@@ -122,4 +122,23 @@ async fn a_quarantined_leader_restores_its_quorum_from_its_wal() {
     cluster.put(2, "later", "written").await;
     assert_eq!(cluster.get(2, "missed", false).await.as_deref(), Some("49"));
     assert!(cluster.log(0).contains("gets its entries from the WAL"));
+}
+
+/// Only the leader sends snapshots.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_quarantined_follower_adds_a_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "SelfRepair=false")]);
+    write_setting(&cluster).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    damage(&cluster.specs[follower]).await;
+    assert!(read_setting(&cluster, follower).await.is_err());
+    wait_for_metric(&cluster, follower, "quorate_quarantined{evidence=\"database\"} 1").await;
+    // A member refuses until it has been connected to its peers for five seconds.
+    let add = async || {
+        let result = add_voter(&cluster, follower).await;
+        result.inspect_err(|refusal| assert!(!refusal.contains("cannot send a snapshot"), "{refusal}"))
+    };
+    assert_eq!(until(add, || cluster.log(follower)).await.members.len(), 4);
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use api::pb::etcdserverpb as pb;
-use etcdutl::recover::{Recover, recover};
+use etcdutl::recover::{Options, Recover, recover_with};
 use serde_json::Value;
 use world::DynDisk;
 use world::os::OsDisk;
@@ -37,14 +37,20 @@ fn run_recover(cluster: &Cluster, index: usize, others: &[usize]) -> Result<Stri
         bump_revision: 1000,
     };
     let disk: DynDisk = std::sync::Arc::new(OsDisk::default());
-    recover(&disk, &request, etcdutl::log::nowhere)
+    let mut arguments = cluster.specs[index].arguments.iter().flatten();
+    let options = Options {
+        wal_dir: arguments.find_map(|flag| flag.strip_prefix("--wal-dir=")).map(Into::into),
+        ..Options::default()
+    };
+    recover_with(&disk, &request, &options, etcdutl::log::nowhere)
 }
 
 /// Runs `etcdutl recover`, and the commands that put its result in place.
 fn recover_in_place(cluster: &Cluster, index: usize) {
     let report = run_recover(cluster, index, &[]).unwrap();
     assert!(report.contains("fence the old members"), "{report}");
-    report.lines().filter(|line| line.starts_with("  mv ")).for_each(shell);
+    let steps = report.split_once("Next, ").unwrap().1.lines().skip(1);
+    steps.take_while(|line| line.starts_with("  ")).for_each(shell);
 }
 
 fn restart_with(cluster: &mut Cluster, index: usize, flags: &[&str]) {
@@ -72,14 +78,23 @@ fn logged(log: &str, field: &str) -> Value {
     log.lines().rev().find_map(value).unwrap_or_else(|| panic!("no {field}: {log}"))
 }
 
-/// Stops the recovered m0, and follows the advice of the other two, which a restart alone does not bring back.
+/// The command in the error with which a member has exited.
+fn advised_command(log: &str) -> String {
+    logged(log, "error").as_str().unwrap().split('`').nth(1).expect(log).to_owned()
+}
+
+/// Stops the recovered m0, and brings the other two back.
 fn undo(cluster: &mut Cluster) {
     cluster.kill(0);
     fs::rename(&cluster.specs[0].data, cluster.specs[0].data.with_extension("mistake")).unwrap();
+    resume_old_members(cluster);
+}
+
+/// Follows the advice of m1 and m2, which a restart alone does not bring back.
+fn resume_old_members(cluster: &mut Cluster) {
     for index in [1, 2] {
         cluster.restart(index);
-        let refusal = logged(&await_exit(cluster, index, 0), "error");
-        shell(refusal.as_str().unwrap().split('`').nth(1).unwrap());
+        shell(&advised_command(&await_exit(cluster, index, 0)));
         cluster.restart(index);
     }
 }
@@ -109,6 +124,45 @@ async fn a_mistaken_recovery_is_refused_overridden_and_undone() {
     cluster.restart(0);
     assert_eq!(cluster.get(0, "missed", false).await.as_deref(), Some("kept"));
     assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
+}
+
+/// Follows "Undo a mistaken recovery" in docs/operating/recover.md.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_mistaken_recovery_with_a_separate_wal_is_undone() {
+    let dir = tempfile::tempdir().unwrap();
+    let in_dir = |command: &str| shell(&format!("cd '{}' && {command}", dir.path().display()));
+    let mut cluster = start(dir.path(), &[]).await;
+    let id = cluster.status(0).await.header.unwrap().member_id;
+    cluster.members[0].take().unwrap().terminate();
+    in_dir("mv m0/member/wal wal");
+    let flag = format!("--wal-dir={}", dir.path().join("wal").display());
+    cluster.specs[0].arguments.as_mut().unwrap().push(flag);
+    cluster.put(1, "missed", "kept").await;
+    recover_in_place(&cluster, 0);
+    restart_with(&mut cluster, 0, &[FORCE, FORCE]);
+    // The new WAL must reach beyond the old database, or its length alone would reveal a mix of the two.
+    for _ in 0..50 {
+        cluster.put(0, "owner", "new").await;
+    }
+    for index in [1, 2] {
+        await_exit(&mut cluster, index, 0);
+    }
+    cluster.kill(0);
+
+    // The operator forgets the WAL at first.
+    in_dir("mv m0/member mistake && mv m0/member.lost m0/member");
+    resume_old_members(&mut cluster);
+    cluster.restart(0);
+    let log = await_exit(&mut cluster, 0, 1);
+    assert!(log.contains("belong to different clusters"), "{log}");
+
+    in_dir("mv wal/*.wal mistake && mv wal/lost/*.wal wal");
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "missed", false).await.as_deref(), Some("kept"));
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
+    assert_eq!(cluster.status(0).await.header.unwrap().member_id, id);
+    cluster.wait_for_convergence().await;
 }
 
 /// The force has rewritten the member's WAL, so it returns as a new member.
@@ -172,7 +226,7 @@ async fn a_recovered_member_restarts_beside_an_old_leader_and_stops_it() {
 #[tokio::test]
 #[ignore = "long"]
 async fn a_second_survivor_does_not_start_beside_the_first() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::Builder::new().prefix("it's ").tempdir().unwrap();
     let mut cluster = start(dir.path(), &[]).await;
     (0..3).for_each(|index| cluster.kill(index));
     (0..2).for_each(|index| recover_in_place(&cluster, index));
@@ -180,15 +234,15 @@ async fn a_second_survivor_does_not_start_beside_the_first() {
     cluster.put(0, "owner", "new").await;
     cluster.restart(1);
     restart_with(&mut cluster, 2, &[FORCE]);
-    for index in [1, 2] {
-        assert!(await_exit(&mut cluster, index, 1).contains("still has a leader"));
-    }
+    let refusals = [1, 2].map(|index| await_exit(&mut cluster, index, 1));
+    assert!(refusals.iter().all(|log| log.contains("still has a leader")), "{refusals:?}");
+    let command = advised_command(&refusals[0]);
 
     // A supervisor's retry during an outage does not end the refusal. Only the printed command does.
     cluster.kill(0);
     cluster.restart(1);
-    let refusal = logged(&await_exit(&mut cluster, 1, 1), "error");
-    shell(refusal.as_str().unwrap().split('`').nth(1).unwrap());
+    assert_eq!(advised_command(&await_exit(&mut cluster, 1, 1)), command);
+    shell(&command);
     cluster.restart(1);
     assert_eq!(cluster.get(1, "owner", false).await.as_deref(), Some("old"));
 }

@@ -3,6 +3,7 @@
 mod causes;
 mod peer_ports;
 mod proof;
+mod relay;
 mod resources;
 mod servers;
 mod shadow;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
+use backend::{Backend, Batch, Bucket, Options, schema};
 use member::bootstrap::offline::OfflineApplier;
 use member::bootstrap::{Config, Note};
 use member::internal::assessment::{Assessment, Plan, Source, rollback_warning};
@@ -88,6 +89,13 @@ fn record_start(segment: &[u8], at: usize) -> usize {
     let len = |start: usize| u32::from_le_bytes(segment[start..start + 4].try_into().unwrap()) as usize;
     let starts = std::iter::successors(Some(0), |start| Some(start + 8 + len(*start).next_multiple_of(8)));
     starts.take_while(|start| *start <= at).last().unwrap()
+}
+
+/// Zeroes the WAL record of this put up to the end of its first sector, as a torn write does.
+fn tear(files: &mut Files, number: usize) {
+    let (segment, at) = in_wal(files, number);
+    let start = record_start(segment, at);
+    segment[start..(start + 1).next_multiple_of(512)].fill(0);
 }
 
 fn lose_newest_root(files: &mut Files) {
@@ -175,13 +183,36 @@ fn the_assessment_agrees_with_startup_and_a_refusal_changes_no_file() {
 fn records_after_a_hole_are_replayed_only_if_the_database_covers_it() {
     for (number, revision) in [(41, REVISION), (47, 47)] {
         let (_, mut files) = older_and_newer();
-        let (segment, at) = in_wal(&mut files, number);
-        let start = record_start(segment, at);
-        segment[start..(start + 1).next_multiple_of(512)].fill(0);
+        tear(&mut files, number);
         let error = started(&disk_with(&files)).unwrap_err();
         assert!(error.contains("adjusted commit index is ahead of the last WAL entry"), "{error}");
         assert_eq!(recovered(&files), Some((Source::Stored, revision)));
     }
+}
+
+/// The only voter of etcd 3.5 writes entries and their commit together, so that commit proves no earlier sync.
+#[test]
+fn a_commit_after_a_hole_is_a_torn_write_only_up_to_etcd_3_5() {
+    let (_, mut files) = older_and_newer();
+    tear(&mut files, 47);
+    files.retain(|path, _| !path.ends_with("checksums"));
+    let started_after = |version: &str| {
+        let disk = disk_with(&files);
+        let options = Options {
+            initial_map: 0,
+            ..Options::default()
+        };
+        let (backend, mut committer) = Backend::open(&disk.dyn_disk(), &config().db_path(), options).unwrap();
+        let mut batch = Batch::new();
+        batch.put(Bucket::Cluster, schema::CLUSTER_VERSION, version.to_owned());
+        backend.append(batch);
+        committer.commit().unwrap();
+        drop((backend, committer));
+        started(&disk)
+    };
+    assert_eq!(started_after("3.5.0"), Ok(47));
+    let error = started_after("3.6.0").unwrap_err();
+    assert!(error.contains("records after a damaged one commit"), "{error}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod histories;
 mod json;
 mod lifecycle;
 mod node;
+mod recheck;
 mod restarts;
 mod restored_wal;
 mod sets;

@@ -35,7 +35,28 @@ fn a_member_that_no_database_lists_keeps_its_own_name_and_address() {
     let cluster = Cluster::new(3, "a");
     let id = api::MemberId(cluster.id_of(2));
     cluster.change_database(2, |batch| batch.delete(Bucket::Members, schema::member_key(id)));
-    assert_contains(&cluster.recover(&[2]).unwrap(), &["cluster: m2", "fence the old members (m0, m1)"]);
+    let report = cluster.recover(&[2]).unwrap();
+    assert_contains(&report, &["cluster: m2", "fence the old members (m0, m1)"]);
+    assert!(!report.contains("Warning"), "{report}");
+}
+
+#[test]
+fn a_member_that_no_file_describes_gets_a_placeholder_url_and_a_warning() {
+    let cluster = Cluster::new(3, "a");
+    cluster.put(2, 2);
+    let id = api::MemberId(cluster.id_of(2));
+    cluster.change_database(2, |batch| batch.delete(Bucket::Members, schema::member_key(id)));
+    corrupt(&cluster.wal_segment(2), b"http://127.0.0.1:14004");
+    let expected = [
+        "Warning: no file has this member's name, and it gets the peer URL http://localhost:2380.",
+        "etcdctl member update",
+        "fence the old members (m0, m1)",
+    ];
+    assert_contains(&cluster.recover(&[2]).unwrap(), &expected);
+    assert_eq!(cluster.recovered_keys(), 2);
+    fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+    let urls: Vec<_> = cluster.members(3).into_iter().map(|member| member.peer_urls).collect();
+    assert_eq!(urls, [["http://localhost:2380"]]);
 }
 
 #[test]

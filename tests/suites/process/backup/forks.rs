@@ -1,0 +1,56 @@
+//! `etcdutl recover` on a directory whose backup another cluster has continued.
+
+use super::*;
+
+#[tokio::test]
+#[ignore = "long"]
+async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() {
+    for is_fork in [true, false] {
+        let mut fixture = BackupMember::new(&[]);
+        let member = fixture.spec.start();
+        let (first, last) = (back_up(&member).await, back_up(&member).await);
+        assert!(member.terminate().success());
+
+        let original = std::mem::replace(&mut fixture.spec.data, fixture.dir.path().join("successor"));
+        let end = if is_fork { Until::Revision(first) } else { Until::Newest };
+        let peer_url = format!("http://127.0.0.1:{}", fixture.spec.peer_port);
+        let successor = Restore {
+            initial_cluster: format!("default={peer_url}"),
+            initial_advertise_peer_urls: peer_url,
+            ..restore_options(&fixture.url, &fixture.spec.data, end)
+        };
+        restore(&disk(), &successor, log::nowhere).unwrap();
+        let member = fixture.spec.start();
+        put(&member, b"only in the successor".to_vec()).await;
+        let successors_last = back_up(&member).await;
+        assert!(member.terminate().success());
+
+        // An intact member would need no recovery.
+        fs::remove_dir_all(original.join("member/wal")).unwrap();
+        let output = fixture.dir.path().join("recovered");
+        let request = Recover {
+            data_dir: original,
+            compare: Vec::new(),
+            output_dir: Some(output.clone()),
+            bump_revision: 0,
+        };
+        let refusal = recover::recover(&disk(), &request, log::nowhere).unwrap_err().to_stderr(true);
+        assert_eq!(
+            refusal.contains("these directories hold writes that it lacks"),
+            is_fork,
+            "{refusal}"
+        );
+
+        // The operator can keep either side.
+        let arguments = refusal.lines().find_map(|line| line.strip_prefix("  etcdutl snapshot restore "));
+        let url = arguments.expect(&refusal).split(' ').next().unwrap();
+        assert_eq!(fixture.restored_revision(url), Ok(successors_last));
+        assert!(refusal.contains("add --ignore-backup"), "{refusal}");
+        let options = recover::Options {
+            ignores_backup: true,
+            ..Default::default()
+        };
+        recover_with(&disk(), &request, &options, log::nowhere).unwrap();
+        assert_eq!(hashkv(&disk(), &output.join("member/snap/db"), 0).unwrap().revision, last);
+    }
+}
