@@ -7,14 +7,16 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
 	// An API server has a watch stream for each resource, and most of them are quiet.
 	watchStreams = 57
-	// The size of the pages from which it fills its cache.
+	// The size of the pages from which it fills its cache if the server lacks RangeStream.
 	pageKeys = 10_000
-	// It decodes each page before it requests the next.
+	// It decodes each chunk or page before it takes the next.
 	listBytesPerSecond = 100e6
 )
 
@@ -36,6 +38,28 @@ func list(ctx context.Context, client *clientv3.Client, prefix string, visit fun
 		from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
 }
+
+// stream reads a prefix as the API server does from Kubernetes 1.37 on: in one RangeStream, without a limit or a revision.
+func stream(client *clientv3.Client, prefix string, visit func(*clientv3.GetResponse)) (revision int64, err error) {
+	chunks, err := client.GetStream(background, prefix, clientv3.WithPrefix())
+	if err != nil {
+		return 0, err
+	}
+	var received, count int64
+	for chunk := range chunks {
+		if chunk.Err() != nil {
+			return 0, chunk.Err()
+		}
+		visit((*clientv3.GetResponse)(chunk.RangeResponse))
+		// Only the last chunk has a count and a header.
+		received, count, revision = received+int64(len(chunk.Kvs)), chunk.Count, chunk.Header.GetRevision()
+	}
+	check(revision > 0 && received == count, "the stream of %s had %d of %d keys, at revision %d", prefix, received, count, revision)
+	return revision, nil
+}
+
+// A listing counts what an API server has read at its start.
+type listing struct{ objects, bytes, pagedLists int }
 
 // An apiServer imitates one process of the API server, which uses one member.
 type apiServer struct {
@@ -67,25 +91,32 @@ func (s *apiServer) follow(prefix string, revision int64, options []clientv3.OpO
 }
 
 // fillCaches lists each busy resource, watches it from there, and waits until the watch has caught up.
-func (s *apiServer) fillCaches(options []clientv3.OpOption) error {
+func (s *apiServer) fillCaches(options []clientv3.OpOption) (read listing, err error) {
 	for _, prefix := range cachedPrefixes {
 		next := time.Now()
-		revision, err := list(background, s.clients[prefix], prefix, func(page *clientv3.GetResponse) {
+		visit := func(page *clientv3.GetResponse) {
+			read.objects += len(page.Kvs)
 			for _, kv := range page.Kvs {
+				read.bytes += len(kv.Key) + len(kv.Value)
 				next = next.Add(time.Duration(len(kv.Value)) * time.Second / listBytesPerSecond)
 			}
 			time.Sleep(time.Until(next))
 			next = time.Now()
-		})
+		}
+		revision, err := stream(s.clients[prefix], prefix, visit)
+		if status.Code(err) == codes.Unimplemented {
+			read.pagedLists++
+			revision, err = list(background, s.clients[prefix], prefix, visit)
+		}
 		if err != nil {
-			return err
+			return read, err
 		}
 		s.follow(prefix, revision, options)
 		if err := s.caches[prefix].get(); err != nil {
-			return err
+			return read, err
 		}
 	}
-	return nil
+	return read, nil
 }
 
 // stop ends the watches, and fails the requests in flight.

@@ -5,43 +5,70 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// confine makes the member's next start join a new cgroup below this process's, and returns its directory. It needs cgroup v1.
-func (c *cluster) confine(m *member, controller string) string {
-	_, own, found := strings.Cut(string(must(os.ReadFile("/proc/self/cgroup"))), ":"+controller+":")
-	check(found, "this scenario needs the controller %s of cgroup v1", controller)
-	group := must(os.MkdirTemp(filepath.Join("/sys/fs/cgroup", controller, strings.Fields(own)[0]), "bench"))
+// confine makes the member's next start join a new memory cgroup below this process's. It needs cgroup v1.
+func (c *cluster) confine(m *member) {
+	_, own, found := strings.Cut(string(must(os.ReadFile("/proc/self/cgroup"))), ":memory:")
+	check(found, "this scenario needs the memory controller of cgroup v1")
+	m.group = must(os.MkdirTemp(filepath.Join("/sys/fs/cgroup/memory", strings.Fields(own)[0]), "bench"))
 	c.Cleanup(func() {
 		// Only an empty cgroup can be removed.
 		m.Kill()
-		os.Remove(group)
+		os.Remove(m.group)
 	})
-	m.Wrapper = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, group}, m.Wrapper...)
-	return group
+	m.Wrapper = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, m.group}, m.Wrapper...)
 }
 
-func setLimit(group, file, limit string) {
-	err := os.WriteFile(filepath.Join(group, file), []byte(limit), 0)
-	check(err == nil, "%v", err)
+// limitMemory also limits the page cache that the confined member fills.
+func (m *member) limitMemory(bytes int) error {
+	return os.WriteFile(filepath.Join(m.group, "memory.limit_in_bytes"), fmt.Append(nil, bytes), 0)
 }
 
-// limitMemory also limits the page cache that the member fills.
-func (c *cluster) limitMemory(m *member, mebibytes int) {
-	setLimit(c.confine(m, "memory"), "memory.limit_in_bytes", fmt.Sprint(mebibytes<<20))
+func (m *member) chargedBytes(kind string) float64 {
+	_, rest, _ := strings.Cut(string(must(os.ReadFile(filepath.Join(m.group, "memory.stat")))), "total_"+kind+" ")
+	return field(rest, 0)
 }
 
-// limitDisk limits the reads of a member in this blkio cgroup, and separately the writes that it syncs. The data must be on a whole
-// device, not a partition.
-func (c *cluster) limitDisk(group string) {
-	var status unix.Stat_t
-	check(unix.Stat(c.dir, &status) == nil, "%s is gone", c.dir)
-	for _, direction := range []string{"read", "write"} {
-		limit := fmt.Sprintf("%d:%d %d", unix.Major(status.Dev), unix.Minor(status.Dev), c.number("disk")*1e6)
-		setLimit(group, "blkio.throttle."+direction+"_bps_device", limit)
+// databaseBytes is 0 while a member that is being replaced has no database.
+func (m *member) databaseBytes() float64 {
+	file, err := os.Stat(filepath.Join(m.DataDir, "member/snap/db"))
+	if err != nil {
+		return 0
 	}
+	return float64(file.Size())
+}
+
+// limitCache keeps the confined member's page cache near a share of its database, whatever other memory the member takes.
+func (c *cluster) limitCache(m *member, percent int) {
+	// A member that outgrows the limit waits for the next one, and is not killed.
+	noError(os.WriteFile(filepath.Join(m.group, "memory.oom_control"), []byte("1"), 0))
+	// The largest size so far, so that an empty member has room to receive a snapshot.
+	var database float64
+	adjust := func() error {
+		database = max(database, m.databaseBytes())
+		return m.limitMemory(int(m.chargedBytes("rss") + database*float64(percent)/100))
+	}
+	// The kernel refuses a limit while it cannot reclaim enough. The meter reports the share that results.
+	await("the page cache has shrunk", func() bool { return adjust() == nil })
+	c.Cleanup(every(100*time.Millisecond, func(int) { _ = adjust() }))
+}
+
+// pin makes the member's next start use only so many cores. Other processes can use them too.
+func (m *member) pin(cores int) {
+	var allowed unix.CPUSet
+	noError(unix.SchedGetaffinity(0, &allowed))
+	check(cores <= allowed.Count(), "this machine has only %d cores", allowed.Count())
+	var chosen []string
+	for core := 0; len(chosen) < cores; core++ {
+		if allowed.IsSet(core) {
+			chosen = append(chosen, fmt.Sprint(core))
+		}
+	}
+	m.Wrapper = append(m.Wrapper, "taskset", "--cpu-list", strings.Join(chosen, ","))
 }
 
 func (m *member) readMB() float64 {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,6 +20,11 @@ var background = context.Background()
 type member struct {
 	*harness.Member
 	client *clientv3.Client
+	// It is nil without the option disk.
+	volume *volume
+	// The directory of its memory cgroup, if it has one.
+	group     string
+	wasKilled atomic.Bool
 }
 
 type cluster struct {

@@ -41,7 +41,9 @@ func (m *member) anonymousMiB() float64 { return anonymousMiB(m.PID()) }
 func anonymousMiB(pid int) float64 { return statusMiB(pid, "RssAnon") }
 
 func statusMiB(pid int, name string) float64 {
-	_, rest, _ := strings.Cut(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)))), name+":")
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, found := strings.Cut(string(status), name+":")
+	check(found, "a member has exited: it may have run out of memory, or see its log with -logs")
 	return field(rest, 0) / 1024
 }
 

@@ -19,7 +19,7 @@ const largeQuota = "--quota-backend-bytes=137438953472"
 func crash(r run) []figure {
 	if filled[r.binaries] == nil {
 		c := fill(r)
-		c.limitDisk(c.confine(c.members[0], "blkio"))
+		c.limitVolumes()
 		filled[r.binaries] = c
 	}
 	c := filled[r.binaries]
@@ -32,7 +32,8 @@ func crash(r run) []figure {
 		page := must(m.client.Get(background, key, clientv3.WithFromKey(), clientv3.WithLimit(500)))
 		key = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
-	figures = append(figures, figure{"first list of up to 600 MB (s)", time.Since(start).Seconds()}, figure{"read until ready (MB)", read})
+	figures = append(figures, figure{"first list of up to 600 MB (s)", time.Since(start).Seconds()}, figure{"read until ready (MB)", read},
+		figure{"read for the list (MB)", m.readMB() - read})
 	c.checkKeyCount(100 * r.number("megabytes"))
 	return figures
 }
@@ -73,7 +74,8 @@ func large(r run) []figure {
 	c := newCluster(r, 1)
 	defer c.Close()
 	m := c.members[0]
-	c.limitMemory(m, r.number("memory"))
+	c.confine(m)
+	noError(m.limitMemory(r.number("memory") << 20))
 	c.start()
 	p := c.loadPods()
 	concurrently(32, rate*period, func(int) { check(p.update(m.client) == nil, "an update failed") })

@@ -40,9 +40,12 @@ Scenarios, with their default options:
                                   bytes=10000 per pod; churn, the pods replaced per second, by default 1.1% of the nodes;
                                   compact=300 and ttl=3600, the seconds between compactions and until Events expire;
                                   pace=100, the percentage of its requests that are sent, to a store of the full size;
-                                  catch-up=5000, the members' --snapshot-catchup-entries;
-                                  disk, a limit in MB/s, which needs root and cgroup v1
-  outages,nodes=5000,seconds=240  the same load and options, while the leader is killed and a follower is replaced
+                                  catch-up, the members' --snapshot-catchup-entries; cores, to which the members are pinned;
+                                  disk, the MB/s of a volume for each member, with iops=3000;
+                                  cache, each member's page cache as a percentage of its database, or memory, its limit in MiB;
+                                  these two need root and cgroup v1
+  outages,nodes=5000,seconds=240  the same load and options, while the leader is killed and a follower is replaced;
+                                  with away, a follower is instead killed and stays down for so many seconds
                                   These imitate Kubernetes with minor=37 or 38. From 38, which is the default of kubernetes and
                                   leases, gets use the cache, and watches want no previous values
   calibrate,nodes=100,pods=300,seconds=20
@@ -50,7 +53,7 @@ Scenarios, with their default options:
   small,seconds=3                 100 clients put and get 256 bytes
   latency,rtt=20,seconds=1        single requests, with a round trip of so many milliseconds between members
   restart,megabytes=600           startup of one member after a clean stop
-  crash,megabytes=600,disk=125    the same after SIGKILL, on a disk of so many MB/s; needs root and cgroup v1
+  crash,megabytes=600,disk=125    the same after SIGKILL, and the first list, on a volume of so many MB/s and iops=3000
   large,megabytes=15000,kilobytes=100,memory=2048,rate=250,watches=3,compact=300,seconds=1800
                                   one member with this much live data and MiB of memory, under updates, with watches of all
                                   objects and a compaction at this interval in seconds; needs root and cgroup v1
@@ -60,6 +63,9 @@ Scenarios, with their default options:
                                   the highest write rate of one member, the lag of its continuous backup, and restores
   etcdctl,calls=20                one etcdctl process per request
   growth/KIND,size=N,scale=1      the cost of one job of size times scale items; growth alone runs every kind
+
+A volume imitates a cloud disk: reads and writes share its IOPS and bandwidth, and each then takes 1 ms. It needs root, /dev/fuse,
+a loop device and mkfs.ext4, and keeps its data in a sparse file in -dir.
 
 Kinds of growth, with their default size:
   watch-past 1000, watch-past-streams 10     watchers on one stream, or streams, read a history of events=100000
@@ -105,23 +111,27 @@ var scenarios = map[string]scenario{
 	"small":      {small, map[string]string{"seconds": "3"}},
 	"latency":    {latency, map[string]string{"rtt": "20", "seconds": "1"}},
 	"restart":    {restart, map[string]string{"megabytes": "600"}},
-	"crash":      {crash, map[string]string{"megabytes": "600", "disk": "125"}},
+	"crash":      {crash, map[string]string{"megabytes": "600", "disk": "125", "iops": "3000"}},
 	"large": {large, map[string]string{
 		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "watches": "3", "compact": "300", "seconds": "1800",
 	}},
 	"backup":    {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
 	"replace":   {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
 	"nodes":     {nodes, trafficDefaults("1800")},
-	"outages":   {outages, trafficDefaults("240")},
+	"outages":   {outages, trafficDefaults("240", "away")},
 	"calibrate": {calibrate, map[string]string{"nodes": "100", "pods": "300", "seconds": "20"}},
 	"etcdctl":   {etcdctl, map[string]string{"calls": "20"}},
 }
 
-func trafficDefaults(seconds string) map[string]string {
-	return map[string]string{
+func trafficDefaults(seconds string, further ...string) map[string]string {
+	defaults := map[string]string{
 		"nodes": "5000", "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37",
-		"catch-up": "5000", "churn": unset, "disk": unset,
+		"iops": "3000",
 	}
+	for _, option := range append(further, "catch-up", "churn", "disk", "cache", "memory", "cores") {
+		defaults[option] = unset
+	}
+	return defaults
 }
 
 func (r run) number(option string) int { return must(strconv.Atoi(r.options[option])) }
@@ -166,6 +176,13 @@ func parse(argument string) (measure func(run) []figure, options map[string]stri
 		}
 		options[name] = value
 	}
+	r := run{options: options}
+	if r.has("cache") && r.has("memory") {
+		refuse("the options cache and memory exclude each other")
+	}
+	if strings.Contains(argument, ",iops=") && !r.has("disk") {
+		refuse("the option iops needs the option disk")
+	}
 	return scenario.measure, options
 }
 
@@ -190,6 +207,10 @@ func refuse(reason string) {
 }
 
 func main() {
+	if len(os.Args) == 4 && os.Args[1] == volumeCommand {
+		serveVolume(os.Args[2], must(strconv.Atoi(os.Args[3])))
+		return
+	}
 	flag.Usage = func() {
 		fmt.Fprint(os.Stderr, usage, "\nFlags:\n")
 		flag.PrintDefaults()

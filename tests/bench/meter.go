@@ -25,6 +25,9 @@ type meter struct {
 	peakMiB                 []float64
 	databaseMB, directoryMB float64
 	scrapes                 latencies
+	// The idle share of all cores, and the peak of any confined member's page cache relative to its database, in percent.
+	idle   timeline
+	cached float64
 	// The inodes that the leader's checksum file has had, one after another.
 	checksumFiles []uint64
 }
@@ -42,14 +45,34 @@ func (t *traffic) startMeter() *meter {
 	u := &meter{traffic: t, leader: t.members[t.leader()], began: time.Now()}
 	u.pids = t.pids()
 	u.before = u.count()
-	u.stops = []func(){every(250*time.Millisecond, u.sampleMemory), every(15*time.Second, u.scrape)}
+	u.stops = []func(){every(250*time.Millisecond, u.sampleMemory), every(15*time.Second, u.scrape), u.sampleIdle()}
 	return u
 }
 
+// hostSeconds returns the time of all cores so far.
+func hostSeconds() (idle, total float64) {
+	stat, _, _ := strings.Cut(string(must(os.ReadFile("/proc/stat"))), "\n")
+	for n := 1; n <= 8; n++ {
+		total += field(stat, n) / 100
+	}
+	return (field(stat, 4) + field(stat, 5)) / 100, total
+}
+
+func (u *meter) sampleIdle() (stop func()) {
+	var lastIdle, lastTotal float64
+	return every(250*time.Millisecond, func(n int) {
+		idle, total := hostSeconds()
+		if n > 0 && total > lastTotal {
+			u.idle.add(time.Now(), 100*(idle-lastIdle)/(total-lastTotal))
+		}
+		lastIdle, lastTotal = idle, total
+	})
+}
+
 func (u *meter) count() counters {
-	stat := string(must(os.ReadFile("/proc/stat")))
+	idle, _ := hostSeconds()
 	c := counters{
-		generator: ownCPUSeconds(), idle: (field(stat, 4) + field(stat, 5)) / 100,
+		generator: ownCPUSeconds(), idle: idle,
 		threads: u.leader.threadSeconds(), commits: u.leader.metric("etcd_disk_backend_commit_duration_seconds_sum"),
 		sentMB: (u.leader.metric("etcd_network_peer_sent_bytes_total") + u.leader.metric("etcd_network_client_grpc_sent_bytes_total")) / 1e6,
 	}
@@ -100,6 +123,9 @@ func (u *meter) scrape(int) {
 		u.scrapes.since(start)
 		u.databaseMB = max(u.databaseMB, sumMetric(metrics, "etcd_mvcc_db_total_size_in_bytes")/1e6)
 		u.directoryMB = max(u.directoryMB, directoryMB(m.DataDir))
+		if m.group != "" {
+			u.cached = max(u.cached, 100*m.chargedBytes("cache")/m.databaseBytes())
+		}
 	}
 	progress("memory %.0f MiB, database %.0f MB", u.leader.anonymousMiB(), u.databaseMB)
 }
@@ -134,7 +160,12 @@ func (u *meter) stop() []figure {
 	if len(u.peakMiB) > 2 {
 		figures = append(figures, figure{"later peak memory, relative to the first period", slices.Max(u.peakMiB[2:]) / u.peakMiB[1]})
 	}
-	if *dataDir != "" {
+	if u.leader.group != "" {
+		figures = append(figures, figure{"largest page cache (% of the database)", u.cached})
+	}
+	if u.has("disk") {
+		figures = append(figures, u.releaseVolumes(seconds)...)
+	} else if *dataDir != "" {
 		figures = append(figures, figure{"disk writes per member (MB/s)", (after.writtenMB - u.before.writtenMB) / seconds / size})
 	}
 	if !u.isOurs() {

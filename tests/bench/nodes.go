@@ -20,14 +20,20 @@ func nodes(r run) []figure {
 	}
 	term, events, steady := t.term(), countEvents(), t.server(0)
 	meter := t.startMeter()
-	var restart float64
+	var restart span
+	var read listing
+	var hasStarted bool
 	t.run(func() {
 		t.sleepUntil(40)
-		// The load balancer drops it first.
+		// The load balancer drops it first, but not during a compaction, so that the effects of the two can be told apart.
+		t.compacting.Lock()
 		s := t.servers[2].Swap(nil)
+		t.compacting.Unlock()
 		time.Sleep(time.Second)
 		s.stop()
-		restart = t.startAPIServer(2)
+		restart.from = time.Now()
+		read, hasStarted = t.startAPIServer(2)
+		restart.to = time.Now()
 	})
 	resources := meter.stop()
 
@@ -35,11 +41,16 @@ func nodes(r run) []figure {
 		figure{"p99 get (ms)", percentile(t.reads.between(t.start, time.Now()), 99)},
 		figure{"p99 wait for the watch cache (ms)", percentile(t.cacheReads.between(t.start, time.Now()), 99)},
 		figure{"p99 delay in the load generator (ms)", percentile(t.delays.between(t.start, time.Now()), 99)},
-		figure{"start of an API server (s)", restart},
-		figure{"compactions", float64(len(t.compactions.milliseconds))},
-		figure{"longest compaction (s)", slices.Max(append(t.compactions.milliseconds, 0)) / 1e3},
 		figure{"expired Events", float64(events - countEvents())},
 		figure{"elections", float64(t.term() - term)})
+	if hasStarted {
+		figures = append(figures, figure{"start of an API server (s)", restart.to.Sub(restart.from).Seconds()})
+		if r.has("disk") {
+			figures = append(figures, figure{"its objects at the volume's bandwidth (s)", float64(read.bytes) / 1e6 / float64(r.number("disk"))},
+				figure{"its objects at one request to the volume each (s)", float64(read.objects) / float64(r.number("iops"))})
+		}
+	}
+	figures = append(figures, t.phases(restart, &meter.idle)...)
 	if t.failedWrites.Load()+t.failedOthers.Load() == 0 {
 		for _, cache := range steady.caches {
 			check(cache.get() == nil, "the watch of %s has ended", cache.prefix)
@@ -66,9 +77,12 @@ func (c *cluster) sumMetric(name string) (sum float64) {
 
 // outages kills the leader under the same load, and later replaces a follower. Each API server stops with its member, and lists
 // everything when that is back. Quorate has a continuous backup to a directory throughout.
+//
+// With the option away, there is no backup, and the only incident is that a follower is killed and stays down for so long.
 func outages(r run) []figure {
 	check(r.number("members") == apiServers, "this scenario needs three members")
-	if r.isOurs() {
+	hasBackup := r.isOurs() && !r.has("away")
+	if hasBackup {
 		r.flags = []string{"--backup-to=" + r.backupTarget()}
 	}
 	t := newTraffic(r)
@@ -84,7 +98,7 @@ func outages(r run) []figure {
 		defer scraping.Unlock()
 		for n, m := range t.members {
 			// A member that is catching up knows too little of the others' backup.
-			if t.servers[n].Load() != nil {
+			if hasBackup && t.servers[n].Load() != nil {
 				lags = append(lags, m.metric("quorate_backup_behind_seconds"))
 			}
 		}
@@ -99,6 +113,7 @@ func outages(r run) []figure {
 		scraping.Unlock()
 		check(s != nil, "the API server of %s has not recovered from the last incident", m.Name)
 		s.stopped.Store(true)
+		m.wasKilled.Store(true)
 		m.Kill()
 		s.stop()
 		m.client.Close()
@@ -110,10 +125,18 @@ func outages(r run) []figure {
 		writes := t.writes.between(start, end)
 		figures = append(figures, figure{name + ": until the member is ready (s)", end.Sub(start).Seconds()},
 			figure{name + ": p99 write (ms)", percentile(writes, 99)}, figure{name + ": longest write (ms)", percentile(writes, 100)},
-			figure{name + ": failed writes", float64(t.failedWrites.Load() - failed)})
+			figure{name + ": failed writes", float64(t.failedWrites.Load() - failed)},
+			figure{name + ": snapshots", m.metric("etcd_network_snapshot_receive_success")})
 	}
 	t.run(func() {
 		t.sleepUntil(20)
+		if r.has("away") {
+			incident("absent follower", (t.leader()+1)%apiServers, func(m *member) {
+				time.Sleep(r.seconds("away"))
+				m.Start()
+			})
+			return
+		}
 		incident("killed leader", t.leader(), func(m *member) {
 			// As long as systemd waits.
 			time.Sleep(5 * time.Second)
@@ -127,7 +150,7 @@ func outages(r run) []figure {
 	stopLags()
 	t.verify(t.admin)
 	figures = append(t.outcome(), figures...)
-	if r.isOurs() {
+	if hasBackup {
 		figures = append(figures, figure{"longest lag of the backup (s)", slices.Max(lags)})
 	}
 	return figures

@@ -44,12 +44,16 @@ var filled = map[string]*cluster{}
 // fill starts one member with values of 10 KB.
 func fill(r run) *cluster {
 	r.dir = must(os.MkdirTemp(*dataDir, "bench"))
-	c := startCluster(r, 1)
+	c := newCluster(r, 1)
 	afterScenario = append(afterScenario, func() {
 		c.Close()
 		os.RemoveAll(c.dir)
 		delete(filled, r.binaries)
 	})
+	if r.has("disk") {
+		c.mountVolumes(3000 + r.number("megabytes"))
+	}
+	c.start()
 	client := c.members[0].client
 	concurrently(8, r.number("megabytes"), func(n int) {
 		var puts []clientv3.Op

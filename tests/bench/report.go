@@ -37,6 +37,13 @@ func percentile(values []float64, percent int) float64 {
 
 func median(values []float64) float64 { return percentile(values, 50) }
 
+func mean(values []float64) (result float64) {
+	for _, value := range values {
+		result += value / float64(len(values))
+	}
+	return result
+}
+
 // number has about three significant digits.
 func number(value float64) string {
 	switch {

@@ -32,20 +32,24 @@ type traffic struct {
 	admin   *clientv3.Client
 	period  time.Duration
 	history compactor
+	// It is held during each compaction.
+	compacting  sync.Mutex
+	compactions []span
 
 	start time.Time
 	// Latencies count from when a request was due, also until a failure. Requests beyond maxInFlight fail without one.
 	writes, reads, cacheReads timeline
 	// The time until the load generator began each request.
-	delays      timeline
-	compactions latencies
-	inFlight    atomic.Int64
+	delays   timeline
+	inFlight atomic.Int64
 	// Acknowledged writes that the API servers watch, acknowledged Events, and the bytes of both.
 	watchedWrites, writtenEvents, writtenBytes atomic.Int64
 	failedWrites, failedOthers                 atomic.Int64
 	// Requests that failed because their own API server was stopped. They count for nothing else.
 	abandoned  atomic.Int64
 	lostLeases atomic.Int64
+	// Starts of API servers that failed or timed out, and their lists that fell back to pages.
+	failedStarts, pagedLists int
 }
 
 // newTraffic starts a cluster, and brings it to the state of one that has run for hours: shortly before a compaction, it holds
@@ -58,14 +62,24 @@ func newTraffic(r run) *traffic {
 	check(nodes >= 10 && nodes%10 == 0 && churn*writesPerPod <= nodes, "nodes must be a multiple of 10, and seven times the churn")
 	t := &traffic{workload: newWorkload(nodes, churn, r.number("bytes"), r.seconds("ttl")), period: r.seconds("compact")}
 	values := len(t.pods.slots) + int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds())
-	r.checkSpace(r.number("members") * (3000 + values*r.number("bytes")*13/10/1e6))
-	r.flags = append(r.flags, largeQuota, "--snapshot-catchup-entries="+r.options["catch-up"])
+	megabytes := 3000 + values*r.number("bytes")*13/10/1e6
+	r.checkSpace(r.number("members") * megabytes)
+	r.flags = append(r.flags, largeQuota)
+	if r.has("catch-up") {
+		r.flags = append(r.flags, "--snapshot-catchup-entries="+r.options["catch-up"])
+	}
 	t.cluster = newCluster(r, r.number("members"))
-	var endpoints, diskGroups []string
+	if r.has("disk") {
+		t.mountVolumes(megabytes)
+	}
+	var endpoints []string
 	for _, m := range t.members {
 		endpoints = append(endpoints, m.ClientURL)
-		if r.has("disk") {
-			diskGroups = append(diskGroups, t.confine(m, "blkio"))
+		if r.has("cache") || r.has("memory") {
+			t.confine(m)
+		}
+		if r.has("cores") {
+			m.pin(r.number("cores"))
 		}
 	}
 	t.cluster.start()
@@ -83,9 +97,7 @@ func newTraffic(r run) *traffic {
 	t.age(client, t.period-t.firstCompaction())
 	t.createEvents(client)
 	progress("wrote the history")
-	for _, group := range diskGroups {
-		t.limitDisk(group)
-	}
+	t.applyLimits()
 	for n := range t.servers {
 		s := t.newAPIServer(t.memberOf(n))
 		for _, prefix := range cachedPrefixes {
@@ -94,6 +106,28 @@ func newTraffic(r run) *traffic {
 		t.servers[n].Store(s)
 	}
 	return t
+}
+
+// applyLimits follows the loading, which is faster and takes more memory than any real load.
+func (t *traffic) applyLimits() {
+	if t.has("memory") {
+		// Enough entries for a disk snapshot, without which etcd would read the loading's large entries into memory again.
+		concurrently(100, 20_000, func(int) { must(t.admin.Put(background, "key", "")) })
+	}
+	for _, m := range t.members {
+		if t.has("cache") {
+			t.limitCache(m, t.number("cache"))
+		}
+		if t.has("memory") {
+			// A member sizes itself at startup.
+			m.Stop()
+			await("the page cache has shrunk", func() bool { return m.limitMemory(t.number("memory")<<20) == nil })
+			t.restart(m)
+		}
+	}
+	if t.has("disk") {
+		t.limitVolumes()
+	}
 }
 
 func (t *traffic) firstCompaction() time.Duration { return (t.period / 10).Round(time.Second) }
@@ -109,7 +143,7 @@ func (t *traffic) server(n int) *apiServer {
 	}
 }
 
-// run sends the load for the run's duration, and at least until the incidents have ended.
+// run sends the load for the run's duration, and at least until the incidents and the last compaction have ended.
 func (t *traffic) run(incidents func()) {
 	running, end := context.WithCancel(background)
 	defer end()
@@ -160,7 +194,9 @@ func (t *traffic) run(incidents func()) {
 	sources.Go(func() { t.compactRegularly(running) })
 	incidents()
 	time.Sleep(time.Until(t.start.Add(t.duration())))
+	t.compacting.Lock()
 	end()
+	t.compacting.Unlock()
 	sources.Wait()
 }
 
@@ -191,25 +227,6 @@ func (t *traffic) writeEvent(ctx context.Context, s *apiServer, _ int) error {
 	return err
 }
 
-// compactRegularly waits for each compaction to finish, in order to time it.
-func (t *traffic) compactRegularly(running context.Context) {
-	for due := t.start.Add(t.firstCompaction()); ; due = due.Add(t.period) {
-		select {
-		case <-running.Done():
-			return
-		case <-time.After(time.Until(due)):
-		}
-		start := time.Now()
-		if err := t.history.compact(t.admin, clientv3.WithCompactPhysical()); err != nil {
-			progress("a compaction failed: %v", err)
-			t.failedOthers.Add(1)
-			continue
-		}
-		t.compactions.since(start)
-		progress("compacted in %.1f s", time.Since(start).Seconds())
-	}
-}
-
 func (t *traffic) keepLeases(running context.Context) {
 	for range keptLeases {
 		renewals := must(t.admin.KeepAlive(running, must(t.admin.Grant(background, 10)).ID))
@@ -223,21 +240,23 @@ func (t *traffic) keepLeases(running context.Context) {
 	}
 }
 
-// startAPIServer returns the seconds until its caches were filled.
-func (t *traffic) startAPIServer(n int) float64 {
+// startAPIServer returns when its caches are filled, or it has failed.
+func (t *traffic) startAPIServer(n int) (read listing, ok bool) {
 	start := time.Now()
 	s := t.newAPIServer(t.memberOf(n))
 	// On an overloaded store, its watches may never catch up, and the run would not end.
 	defer time.AfterFunc(startTimeout, s.stop).Stop()
-	if err := s.fillCaches(t.watchOptions()); err != nil {
+	read, err := s.fillCaches(t.watchOptions())
+	t.pagedLists += read.pagedLists
+	if err != nil {
 		progress("an API server failed to start: %v", err)
-		t.failedOthers.Add(1)
+		t.failedStarts++
 		s.stop()
 	} else {
 		t.servers[n].Store(s)
 		progress("an API server is ready after %.1f s", time.Since(start).Seconds())
 	}
-	return time.Since(start).Seconds()
+	return read, err == nil
 }
 
 // sleepUntil waits until this share of the run has passed.
@@ -251,6 +270,7 @@ func (t *traffic) outcome() []figure {
 	return []figure{
 		{"writes per second", float64(t.watchedWrites.Load()+t.writtenEvents.Load()) / seconds}, {"written (MB/s)", float64(t.writtenBytes.Load()) / 1e6 / seconds},
 		{"failed writes", float64(t.failedWrites.Load())}, {"other failed requests", float64(t.failedOthers.Load())},
+		{"failed starts of an API server", float64(t.failedStarts)}, {"lists in pages, for lack of RangeStream", float64(t.pagedLists)},
 		{"lost leases", float64(t.lostLeases.Load())},
 		{"median write (ms)", median(all)}, {"p99 write (ms)", percentile(all, 99)}, {"longest write (ms)", percentile(all, 100)},
 	}

@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"quorate/tests/harness"
+)
+
+const compactionTimeout = 10 * time.Minute
+
+// A span has the resolution of a timeline.
+type span struct{ from, to time.Time }
+
+func (s span) contains(second int) bool {
+	return secondOf(s.from) <= second && second <= secondOf(s.to)
+}
+
+func (t *traffic) compactRegularly(running context.Context) {
+	for due := t.start.Add(t.firstCompaction()); ; due = due.Add(t.period) {
+		select {
+		case <-running.Done():
+			return
+		case <-time.After(time.Until(due)):
+		}
+		t.compacting.Lock()
+		if running.Err() != nil {
+			t.compacting.Unlock()
+			return
+		}
+		start := time.Now()
+		if err := t.compact(); err != nil {
+			progress("a compaction failed: %v", err)
+			t.failedOthers.Add(1)
+		} else {
+			progress("compacted in %.1f s", time.Since(start).Seconds())
+		}
+		t.compactions = append(t.compactions, span{start, time.Now()})
+		t.compacting.Unlock()
+	}
+}
+
+// compact returns when all members have finished. It learns that from their metrics: an API server does not request a physical
+// compaction, for which a member may hurry.
+func (t *traffic) compact() error {
+	deadline := time.Now().Add(compactionTimeout)
+	finished := make([]float64, len(t.members))
+	awaitFurther := func(compactions float64) error {
+		for n, m := range t.members {
+			// A restart resets the count.
+			for ; !m.wasKilled.Load(); time.Sleep(500 * time.Millisecond) {
+				text, ok := harness.Get(m.MetricsURL + "/metrics")
+				count := sumMetric(text, "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count")
+				if ok && count >= finished[n]+compactions {
+					finished[n] = count
+					break
+				}
+				if time.Now().After(deadline) {
+					return fmt.Errorf("%s has not finished after %v", m.Name, compactionTimeout)
+				}
+			}
+		}
+		return nil
+	}
+	if err := awaitFurther(0); err != nil {
+		return err
+	}
+	if err := t.history.compact(t.admin); err != nil {
+		return err
+	}
+	return awaitFurther(1)
+}
+
+// phases compares the time during compactions with the time between them. The latter excludes the start of an API server, which
+// would flatter the ratio. A phase without writes has no further figures.
+func (t *traffic) phases(apiServerStart span, idle *timeline) []figure {
+	longest := 0.0
+	for _, s := range t.compactions {
+		longest = max(longest, s.to.Sub(s.from).Seconds())
+	}
+	figures := []figure{{"compactions", float64(len(t.compactions))}, {"longest compaction (s)", longest}}
+	describe := func(name string, includes func(second int) bool) (p99 float64) {
+		writes := t.writes.where(includes)
+		figures = append(figures, figure{"writes " + name, float64(len(writes))})
+		if len(writes) == 0 {
+			return 0
+		}
+		p99 = percentile(writes, 99)
+		figures = append(figures, figure{"p99 write " + name + " (ms)", p99}, figure{"longest write " + name + " (ms)", slices.Max(writes)})
+		if samples := idle.where(includes); len(samples) > 0 {
+			figures = append(figures, figure{"idle CPU " + name + " (%)", mean(samples)})
+		}
+		return p99
+	}
+	compacts := func(second int) bool {
+		return slices.ContainsFunc(t.compactions, func(s span) bool { return s.contains(second) })
+	}
+	describe("during the start of an API server", apiServerStart.contains)
+	during := describe("during compactions", compacts)
+	between := describe("between compactions", func(second int) bool { return !compacts(second) && !apiServerStart.contains(second) })
+	if during > 0 && between > 0 {
+		figures = append(figures, figure{"p99 write during compactions, relative to between them", during / between})
+	}
+	return figures
+}
