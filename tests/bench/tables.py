@@ -24,9 +24,13 @@ LOAD_FIGURES = [
     "median write (ms)",
     "p99 write (ms)",
     "longest write (ms)",
+    "p99 write during compactions (ms)",
+    "p99 write between compactions (ms)",
     "p99 get (ms)",
     "p99 wait for the watch cache (ms)",
     "start of an API server (s)",
+    "its objects at the volume's bandwidth (s)",
+    "failed starts of an API server",
     "compactions",
     "longest compaction (s)",
     "checksum rewrites",
@@ -40,13 +44,17 @@ LOAD_FIGURES = [
     "later peak memory, relative to the first period",
     "CPU per member (cores)",
     "CPU of the load generator (cores)",
+    "CPU of the volumes (cores)",
     "idle CPU (cores)",
+    "idle CPU between compactions (%)",
     "p99 delay in the load generator (ms)",
 ]
 # The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
 LARGEST_PACE = 60
+# The same at 5,000 nodes. Choose it so that a quarter of the CPU is idle between compactions.
+LARGE_PACE = 50
 # The runs of the sizing table, and the share of the requests that each sends.
-SIZES = {"100": 1.0, "500": 1.0, "1000": 1.0, "5000": 1.0, "30000": LARGEST_PACE / 100}
+SIZES = {"100": 1.0, "500": 1.0, "1000": 1.0, "5000": LARGE_PACE / 100, "30000": LARGEST_PACE / 100}
 THREAD = re.compile(r"CPU of the leader's thread (`.*`) \(%\)")
 
 
