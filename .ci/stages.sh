@@ -87,7 +87,10 @@ stage_api() { CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
 # Builds
 
 stage go-tools default build "the test commands that are written in Go" "" "" "go"
-stage_go_tools() { go -C tests build -o "$tool/" ./bench ./harness/cluster ./suites/{doctor,failover,gray,shadow}; }
+stage_go_tools() {
+  go -C tests build -o "$tool/" ./bench ./harness/cluster ./suites/{doctor,failover,gray,shadow}
+  go -C tests test ./bench
+}
 
 stage etcd35 default test "Debian's etcd 3.5" "" "debian" ""
 stage_etcd35() { tests/harness/reference/debian "$cache/etcd-3.5"; }
