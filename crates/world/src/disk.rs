@@ -118,6 +118,15 @@ pub trait DiskFile: Send + Sync + 'static {
     /// data on disk. After a failed fsync, Linux keeps serving the unwritten pages, and later syncs succeed without
     /// them. Call this before the first read of a file that another process may have written.
     fn settle(&self) -> io::Result<()>;
+    /// As [`DiskFile::settle`], for a caller with proof that the cache equals the disk outside these ranges. The other
+    /// pages may stay cached.
+    #[doc(hidden)]
+    fn settle_ranges(&self, _ranges: &[Range<u64>]) -> io::Result<()> {
+        self.settle()
+    }
+    /// Asks the kernel to drop the file's synced pages from the page cache.
+    #[doc(hidden)]
+    fn evict(&self) {}
     /// Starts writeback of a range, so that a later sync has less to do. Guarantees nothing.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
     /// Asks the file system to allocate blocks for a range, without writing them or changing the file's length. Only

@@ -3,6 +3,7 @@
 
 mod delalloc;
 pub(crate) mod kill_timer;
+mod page_cache;
 pub(crate) mod read_errors;
 mod residency;
 
@@ -27,12 +28,23 @@ pub use crate::deprecated::os::*;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk {
     no_sync: bool,
+    locks_maps: bool,
 }
 
 impl OsDisk {
     /// A disk whose syncs do nothing, for `--unsafe-no-fsync`. A power loss can lose any write.
     pub fn without_sync() -> OsDisk {
-        OsDisk { no_sync: true }
+        OsDisk {
+            no_sync: true,
+            locks_maps: false,
+        }
+    }
+
+    /// Whether a writable file stays in memory while it is mapped, for `--memory-mlock`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn locking_maps(self, locks_maps: bool) -> OsDisk {
+        OsDisk { locks_maps, ..self }
     }
 }
 
@@ -60,6 +72,7 @@ impl Disk for OsDisk {
             has_flock: AtomicBool::new(false),
             has_ofd_lock: AtomicBool::new(false),
             unreadable: Arc::default(),
+            locked: (self.locks_maps && mode != OpenMode::Read).then(Default::default),
         }))
     }
 
@@ -148,6 +161,7 @@ struct OsFile {
     has_flock: AtomicBool,
     has_ofd_lock: AtomicBool,
     unreadable: Arc<read_errors::Unreadable>,
+    locked: Option<page_cache::LockedMaps>,
 }
 
 /// Closing is not enough: a child that another thread has just forked shares the locks until it calls `exec`.
@@ -179,8 +193,7 @@ impl OsFile {
 
     fn settle_once(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
-        // Only advice. Without a backing disk (tmpfs), no pages are evicted, and none need to be.
-        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+        self.evict();
         synced
     }
 }
@@ -217,7 +230,13 @@ impl DiskFile for OsFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        let Some(locked) = &self.locked else {
+            return self.file.set_len(len);
+        };
+        let before = self.len()?;
+        self.file.set_len(len)?;
+        locked.extend(before..len);
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -236,6 +255,19 @@ impl DiskFile for OsFile {
         self.settle_once().or_else(|_| self.settle_once())?;
         self.settled.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn settle_ranges(&self, ranges: &[Range<u64>]) -> io::Result<()> {
+        if self.sync_data().is_err() || !ranges.iter().all(|range| page_cache::evict(&self.file, range)) {
+            return self.settle();
+        }
+        self.settled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn evict(&self) {
+        // Only advice. Without a backing disk (tmpfs), no pages are evicted, and none need to be.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
     fn begin_sync(&self, offset: u64, len: u64) {
@@ -317,12 +349,16 @@ impl DiskFile for OsFile {
         let address = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ, MapFlags::SHARED, &self.file, 0)? };
         // SAFETY: exactly the range just mapped. The advice changes no content, and is the same as bbolt's.
         unsafe { madvise(address, len, Advice::Random)? };
-        Ok(Arc::new(OsMap {
+        let map = Arc::new(OsMap {
             address: address.cast(),
             len,
             residency: residency::Residency::new(),
             registration: read_errors::Registration::new(&self.unreadable, address as usize, len),
-        }))
+        });
+        if let Some(locked) = &self.locked {
+            locked.add(&map, self.len()?);
+        }
+        Ok(map)
     }
 
     fn path(&self) -> &Path {
@@ -472,47 +508,4 @@ pub fn local_offset_seconds(unix_seconds: i64) -> i32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn closing_a_file_releases_locks_that_a_child_has_inherited() {
-        let dir = tempfile::tempdir().unwrap();
-        let open = || {
-            OsDisk::default()
-                .open(&dir.path().join("db"), OpenMode::CreateIfMissing(0o600))
-                .unwrap()
-        };
-        let (first, second) = (open(), open());
-        assert!(first.try_flock(true).unwrap() && first.try_lock_ofd().unwrap());
-        let _inherited = first.descriptor().unwrap().try_clone_to_owned().unwrap();
-        assert!(!second.try_flock(true).unwrap() && !second.try_lock_ofd().unwrap());
-        drop(first);
-        assert!(second.try_flock(true).unwrap() && second.try_lock_ofd().unwrap());
-    }
-
-    #[test]
-    fn copies_ranges() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str| OsDisk::default().open(&dir.path().join(name), OpenMode::CreateNew(0o600)).unwrap();
-        let content: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
-        let (from, by_kernel, through_memory) = (file("from"), file("by-system"), file("by-hand"));
-        from.write_at(&content, 0).unwrap();
-        for (offset, len) in [(2_000_000, 900_001), (0, 0), (7, 1_999_993)] {
-            by_kernel.copy_from(&*from, offset, len).unwrap();
-            copy_through_memory(&*from, &*through_memory, offset, len).unwrap();
-        }
-        for copy in [by_kernel, through_memory] {
-            let mut copied = vec![0; 2_900_001];
-            copy.read_exact_at(&mut copied, 0).unwrap();
-            assert_eq!(
-                (copied.len() as u64, &copied[..7]),
-                (copy.len().unwrap(), &[0; 7][..]),
-                "nothing else is written"
-            );
-            assert!(copied[7..] == content[7..copied.len()]);
-            let error = copy.copy_from(&*from, 2_999_999, 2).unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
-        }
-    }
-}
+mod tests;

@@ -12,6 +12,7 @@
 mod crash;
 mod dirs;
 mod file;
+mod file_op;
 mod page_cache;
 mod region;
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::dirs::{Dir, DirChange, Node};
-use super::file::{FileNode, FileOp};
+use super::file::FileNode;
+use super::file_op::FileOp;
 use super::{SECTOR, SimDisk, State};
 use crate::Rng;
 use crate::os::SplitMix;

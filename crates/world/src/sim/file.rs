@@ -2,62 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::file_op::{Content, FileOp};
 use super::page_cache::PageCache;
 use super::region::{RESERVED, Region};
 use super::{Outcome, SECTOR, SimDisk};
 use crate::{DiskFile, Map};
-
-/// The bytes of a recorded change. All-zero data, as in preallocated WAL segments, is stored as only a length.
-#[derive(Clone)]
-pub(super) enum Content {
-    Zeros(u64),
-    Bytes(Box<[u8]>),
-}
-
-impl Content {
-    fn of(bytes: impl AsRef<[u8]> + Into<Box<[u8]>>) -> Content {
-        if bytes.as_ref().iter().all(|b| *b == 0) {
-            Content::Zeros(bytes.as_ref().len() as u64)
-        } else {
-            Content::Bytes(bytes.into())
-        }
-    }
-
-    pub(super) fn len(&self) -> u64 {
-        match self {
-            Content::Zeros(len) => *len,
-            Content::Bytes(bytes) => bytes.len() as u64,
-        }
-    }
-}
-
-/// An unsynced change of a file, with the data to undo and redo it.
-#[derive(Clone)]
-pub(super) enum FileOp {
-    Write {
-        offset: u64,
-        len: u64,
-        /// The new content of all touched sectors, up to the end of the file. A disk writes whole sectors from the page
-        /// cache, so these include earlier writes.
-        new: Content,
-        /// The previous content. It is shorter than `new` if the file was shorter.
-        old: Content,
-    },
-    /// A write extended the file. This precedes that write.
-    Grow { from: u64, to: u64 },
-    SetLen {
-        from: u64,
-        to: u64,
-        /// The truncated bytes.
-        truncated: Content,
-    },
-}
 
 pub(super) struct FileNode {
     pub(super) id: u64,
@@ -76,7 +32,7 @@ struct FileState {
     unsynced: Vec<FileOp>,
     /// A sync failed, so later ones have no effect until `settle`.
     sync_failed: bool,
-    /// Counts modifications and failed syncs.
+    /// Counts modifications, for the stamp.
     changes: u64,
     ofd: Option<u64>,
     flocks: BTreeMap<u64, bool>,
@@ -291,7 +247,18 @@ impl FileNode {
     fn fail_sync(&self) {
         let mut state = self.state.lock();
         state.sync_failed = true;
-        state.changes += 1;
+        // As on Linux, the stamp does not show the failure. But a sync fails only if there is a write to lose.
+        state.changes += u64::from(state.unsynced.is_empty());
+    }
+
+    /// Whether a failed sync has lost a write that evicting these ranges would leave in the cache.
+    fn is_stale_outside(&self, ranges: &[Range<u64>]) -> bool {
+        let is_outside = |op: &FileOp| match op {
+            FileOp::Write { offset, len, .. } => !ranges.iter().any(|it| it.start <= *offset && offset + len <= it.end),
+            FileOp::Grow { .. } | FileOp::SetLen { .. } => false,
+        };
+        let state = self.state.lock();
+        state.sync_failed && state.unsynced.iter().any(is_outside)
     }
 
     /// Syncs, or reverts to the durable content if an earlier sync failed.
@@ -421,6 +388,14 @@ impl DiskFile for SimFile {
         outcome.into_result()
     }
 
+    fn settle_ranges(&self, ranges: &[Range<u64>]) -> io::Result<()> {
+        if self.node.is_stale_outside(ranges) {
+            self.sync_data()
+        } else {
+            self.settle()
+        }
+    }
+
     fn stamp(&self) -> io::Result<Option<String>> {
         let _state = self.disk.lock_state()?;
         Ok(Some(format!("{} {}", self.node.id, self.node.state.lock().changes)))
@@ -503,11 +478,11 @@ impl Map for SimMap {
         unsafe { self.node.bytes.slice(offset, len) }
     }
 
-    fn read_ahead(&self, bytes: std::ops::Range<usize>) {
+    fn read_ahead(&self, bytes: Range<usize>) {
         self.node.page_cache.prefetch(bytes);
     }
 
-    fn is_warm(&self, bytes: std::ops::Range<usize>) -> bool {
+    fn is_warm(&self, bytes: Range<usize>) -> bool {
         self.node.page_cache.is_warm(bytes)
     }
 }
