@@ -53,7 +53,7 @@ pub struct Config {
     pub max_txn_ops: u64,
     /// Maximum number of WAL segments; 0 disables purging.
     pub max_wals: u64,
-    /// Lock the process's memory, so that it is never swapped out.
+    /// Lock the process's memory and the whole database in RAM.
     pub memory_mlock: bool,
     /// Name of this member.
     pub name: String,

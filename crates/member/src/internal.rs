@@ -3,7 +3,9 @@
 pub use crate::admission::mixed::Precheck;
 pub use crate::apply::short::is_short_and_warm;
 pub use crate::bootstrap::default_member::check_not_default_member;
+pub use crate::bootstrap::unsynced::open_keeping_cache;
 pub use crate::fitness::limiter::OUTAGE_ELECTIONS;
+pub use crate::replicate::wal_surveyor::{WalSurveyor, segments_from};
 
 pub mod assessment {
     pub use crate::bootstrap::assessment::*;

@@ -53,5 +53,6 @@ mod shadow;
 pub mod snapshot;
 pub mod stats;
 mod succession;
+mod wal_extent;
 
 pub use api::methods;

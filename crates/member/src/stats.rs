@@ -10,6 +10,7 @@ use api::{LeaseId, RaftIndex, Term};
 use parking_lot::Mutex;
 
 use crate::fitness::{Outlook, Verdict};
+use crate::wal_extent::WalExtent;
 
 /// Indexes and term of this member.
 #[derive(Debug, Default)]
@@ -37,6 +38,7 @@ pub struct Progress {
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
     is_wal_disk_short: AtomicBool,
+    pub(crate) wal_extent: Mutex<WalExtent>,
     holds_snapshots: AtomicBool,
     wanted_snapshot: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.

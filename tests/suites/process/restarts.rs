@@ -2,6 +2,7 @@
 
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
+use testkit::wait::{ensure, until};
 
 const CLEAN_SHUTDOWN_MESSAGE: &str = "the last shutdown was clean";
 
@@ -22,6 +23,49 @@ fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
     let (member, is_warm) = start(&["--unsafe-no-fsync"]);
     assert!(!is_warm && member.terminate().success());
     assert!(!start(&[]).1);
+}
+
+#[test]
+fn a_crash_keeps_the_page_cache_unless_the_last_writer_did_not_sync() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let keeps_cache = |flags: &[&str]| {
+        let spec = MemberSpec::new(dir.path()).with(flags);
+        let _ = std::fs::remove_file(&spec.log);
+        let member = spec.start();
+        let has_kept = member.log_text().contains("keeping the database's synced pages");
+        // A kill between a write and its sync would leave no proof, so this stands for a kill at any other moment.
+        assert!(member.terminate().success());
+        let _ = std::fs::remove_file(spec.data.join("member/clean-stop"));
+        has_kept
+    };
+    let runs: [&[&str]; 5] = [&[], &[], &["--unsafe-no-fsync"], &[], &[]];
+    assert_eq!(runs.map(keeps_cache), [false, true, false, false, true]);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_restarted_leader_sends_only_the_missed_entries_unless_a_flag_limits_them() {
+    let flags = [("snapshot-count", "10"), ("snapshot-catchup-entries", "5000")];
+    for (flags, needs_snapshot) in [(&flags[..1], false), (&flags[..], true)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut cluster = Cluster::start_with(dir.path(), None, flags);
+        cluster.put(2, "first", "v").await;
+        cluster.kill(2);
+        cluster.leader().await;
+        for n in 0..50 {
+            cluster.put(0, &format!("k{n}"), "v").await;
+        }
+        for index in 0..2 {
+            let has_snapshots =
+                async || ensure(cluster.log(index).matches("saved snapshot").count() > 1, "no snapshots");
+            until(has_snapshots, || cluster.log(index)).await;
+            cluster.kill(index);
+        }
+        (0..3).for_each(|index| cluster.restart(index));
+        cluster.wait_for_convergence().await;
+        assert_eq!(cluster.get(2, "k49", false).await.as_deref(), Some("v"));
+        assert_eq!(cluster.log(2).contains("applying snapshot"), needs_snapshot);
+    }
 }
 
 #[tokio::test]

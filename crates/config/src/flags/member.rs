@@ -138,7 +138,7 @@ pub(super) const MEMBER: &[Flag] = &[
         "memory-mlock",
         Bool(|c| &mut c.memory_mlock),
         "false",
-        "Lock the process's memory in RAM, so that it is never swapped out.",
+        "Lock the process's memory and the whole database in RAM.",
     ),
     flag(
         "name",

@@ -57,7 +57,7 @@ pub(super) const FEATURES: &[Flag] = &[
         "snapshot-catchup-entries",
         Uint64(|c| &mut c.snapshot_catchup_entries),
         "5000",
-        "Number of Raft entries kept after a snapshot, so that slow followers can catch up; 0 means 5000.",
+        "Number of Raft entries kept after a snapshot for slow followers; 0 means 5000. If unset, the whole WAL is used.",
     ),
     flag(
         "warning-apply-duration",

@@ -21,6 +21,7 @@ mod replay;
 pub mod restore;
 pub(crate) mod salvage;
 mod second_wal;
+pub(crate) mod unsynced;
 mod v2;
 mod wal_scan;
 

@@ -3,6 +3,7 @@
 //! A quarantined member leads only while no other voter can, so the quorum may depend on a voter that lags. The WAL
 //! usually reaches much further back than the Raft log. The leader reads it once for the terms of the entries that the
 //! voter lacks, and extends its Raft log back to them. They are then sent like any evicted entries.
+//! Unlike `catch_up`, this is the last resort, so it ignores the flags and the cost.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,7 @@ impl Replicator {
         };
         if self.ticks >= backfill.until_tick || !is_quarantined {
             self.backfill = None;
-            self.node.storage_mut().withholds_snapshot = false;
+            self.node.storage_mut().withholds_snapshot = self.catch_up.is_enabled();
             return;
         }
         let storage = self.node.storage();

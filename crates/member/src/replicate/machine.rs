@@ -11,6 +11,7 @@ use world::recovery::{RecoveryPath, mark};
 
 use super::backfill::Backfill;
 use super::backlog::Backlog;
+use super::catch_up::CatchUp;
 use super::departure::Departure;
 use super::early_commit::EarlyCommit;
 use super::election::Elections;
@@ -81,6 +82,7 @@ pub struct Replicator {
     has_fast_forwarded: bool,
     pub(super) retention: Retention,
     pub(super) backfill: Option<Backfill>,
+    pub(super) catch_up: CatchUp,
     pub(super) ticks: u64,
     pub(super) intervals: Intervals,
     pub(super) ids: Arc<RequestIds>,
@@ -147,6 +149,7 @@ impl Replicator {
             has_fast_forwarded: false,
             retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
             backfill: None,
+            catch_up: CatchUp::disabled(start.logger),
             ticks: 0,
             intervals,
             ids: start.ids,
@@ -188,6 +191,7 @@ impl Replicator {
             Input::SnapshotSent(member, received) => self.snapshot_sent(member, received, effects),
             Input::SnapshotSaved(record) => self.snapshot_saved(record, effects),
             Input::WalRead(read, entries) if self.is_backfill(read) => self.continue_backfill(&entries, effects),
+            Input::WalRead(read, entries) if self.catch_up.awaits(read) => self.continue_scan(&entries, effects),
             Input::WalRead(read, entries) => self.wal_read(read, entries),
             Input::TransferLeader(member) => self.node.transfer_leader(member.0),
             Input::PinLeader(member) => self.announce(effects, |fitness| fitness.pin(member)),

@@ -6,6 +6,7 @@
 mod admit;
 mod backfill;
 mod backlog;
+mod catch_up;
 mod departure;
 mod early_commit;
 mod election;
@@ -24,6 +25,7 @@ mod start;
 mod status;
 mod storage;
 mod wal_reader;
+pub(crate) mod wal_surveyor;
 mod wal_writes;
 
 use std::sync::Arc;

@@ -25,6 +25,7 @@ impl Replicator {
             self.serve_waiting_requests(effects);
             self.admit_queued(effects);
             self.request_read_index(effects);
+            self.serve_compacted(effects);
             if !self.node.has_ready() {
                 break;
             }

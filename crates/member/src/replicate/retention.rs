@@ -1,7 +1,7 @@
 //! Decides how much of the applied Raft log stays in memory, and serves lagging followers from the WAL.
 //!
-//! Memory holds the newest entries, bounded by bytes. `--snapshot-catchup-entries` and the WAL's purging bound how far a
-//! follower may lag before it needs a snapshot. For a snapshot's receiver, the leader postpones that purging, but only
+//! Memory holds the newest entries, bounded by bytes. `--snapshot-catchup-entries` bounds the Raft log, which
+//! `catch_up` can extend back over the WAL. For a snapshot's receiver, the leader postpones the WAL's purging, but only
 //! while the receiver makes progress and the leader's own disk has room.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,8 +93,9 @@ impl Replicator {
         let peer = read.peer.0;
         self.retention.reading.remove(&peer);
         let storage = self.node.storage_mut();
-        if !storage.load(peer, read.from, entries) {
+        if !storage.load(peer, read.from, entries) && read.from > storage.compacted() {
             storage.compact(read.from);
+            self.catch_up.load_failed(read);
         }
         self.node.send_entries(peer);
     }
@@ -111,7 +112,9 @@ impl Replicator {
         let is_within_limit = self.retention.skipped_purges < MAX_SKIPPED_PURGES || self.retention.allowance > Some(0);
         let may_skip = self.keeps_log() && !self.progress.is_wal_disk_short();
         if !self.ticks.is_multiple_of(self.intervals.purge) {
-            if !may_skip {
+            if self.catch_up.has_kept_wal && self.progress.is_wal_disk_short() {
+                self.purge(effects);
+            } else if !may_skip {
                 self.make_up_skipped_purge(effects);
             }
         } else if may_skip && is_within_limit {
@@ -130,6 +133,7 @@ impl Replicator {
     fn purge(&mut self, effects: &mut Effects) {
         (self.retention.skipped_purges, self.retention.allowance) = (0, None);
         self.retention.catching_up.clear();
+        self.catch_up.has_kept_wal = self.wal_needed_from().is_some();
         effects.push(Effect::Purge);
     }
 

@@ -54,6 +54,10 @@ impl LogStorage {
         self.terms[0].0
     }
 
+    pub fn compacted_term(&self) -> u64 {
+        self.terms[0].1
+    }
+
     /// The index and term of the last entry that is not in memory.
     pub fn evicted(&self) -> (u64, u64) {
         let index = self.memory.first_index().map_or(0, |first| first - 1);

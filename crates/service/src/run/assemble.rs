@@ -162,6 +162,11 @@ fn build_node(
     if config.feature_gates.is_enabled(Feature::EarlyCommit) {
         replicator.enable_early_commit();
     }
+    // A program that embeds a member can change a value without setting its flag.
+    if !config.is_set("snapshot-catchup-entries") && config.catchup_entries() == member::limits::CATCH_UP_ENTRIES {
+        let keeps_wal = !config.is_set("max-wals") && config.max_wals == member::limits::MAX_WALS as u64;
+        replicator.enable_wal_catch_up(keeps_wal);
+    }
     replicator.enable_fitness(fitness::Settings {
         steps_aside: config.feature_gates.is_enabled(Feature::StepAside),
         priority: config.leader_priority as u32,

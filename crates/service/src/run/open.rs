@@ -66,11 +66,12 @@ pub fn unix_time() -> Duration {
 }
 
 pub fn disk(config: &Config) -> DynDisk {
-    if config.unsafe_no_fsync {
-        Arc::new(OsDisk::without_sync())
+    let disk = if config.unsafe_no_fsync {
+        OsDisk::without_sync()
     } else {
-        Arc::new(OsDisk::default())
-    }
+        OsDisk::default()
+    };
+    Arc::new(disk.locking_maps(config.memory_mlock))
 }
 
 /// Binds each distinct address once, even if several URLs name it.
@@ -260,7 +261,7 @@ async fn open_directory(
     let unix_ms = unix_time().as_millis() as u64;
     let mut warned = false;
     loop {
-        match bootstrap::open(disk, config, clock.now(), unix_ms) {
+        match member::internal::open_keeping_cache(disk, config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
                 if !warned && clock.now() > LOCK_WARNING_DELAY {
                     warned = true;
@@ -284,7 +285,13 @@ async fn open_directory(
                     return Err(error.into());
                 }
             }
-            other => return Ok(other?),
+            Err(error) => return Err(error.into()),
+            Ok((opened, has_kept_cache)) => {
+                if has_kept_cache {
+                    log::info("keeping the database's synced pages in the page cache", &[]);
+                }
+                return Ok(opened);
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use member::internal::segments_from;
 use member::limits::PURGE_INTERVAL;
 use telemetry::log::{self, field};
 
@@ -13,7 +14,8 @@ use crate::queues::{Combiner, LogCommand};
 
 pub(super) enum Chore {
     PrepareSegment(wal::PrepareJob),
-    Purge,
+    /// With the first entry that a follower may still need.
+    Purge(Option<u64>),
 }
 
 /// Deleting a segment delays the next sync of the WAL. Without pauses, those delays add up for waiting writes.
@@ -27,7 +29,8 @@ struct Purge {
 }
 
 impl Purge {
-    fn begin(settings: &Settings) -> Purge {
+    fn begin(settings: &Settings, needed_from: Option<u64>) -> Purge {
+        let missed = needed_from.map_or(0, |index| segments_from(&settings.disk, &settings.wal_dir, index));
         let needed = settings
             .backup
             .as_ref()
@@ -35,7 +38,7 @@ impl Purge {
         let keep = if settings.max_wals == 0 {
             usize::MAX
         } else {
-            settings.max_wals.max(needed)
+            settings.max_wals.max(needed).max(missed)
         };
         let segments_left = segment_count(settings).saturating_sub(keep);
         Purge {
@@ -87,7 +90,7 @@ pub(super) fn chores(chores: &Receiver<Chore>, log: &Combiner<LogCommand>, setti
         };
         match chore {
             Ok(Chore::PrepareSegment(job)) => log.send(LogCommand::Prepared(job.run(&settings.disk))),
-            Ok(Chore::Purge) => purge = Some(Purge::begin(settings)),
+            Ok(Chore::Purge(needed_from)) => purge = Some(Purge::begin(settings, needed_from)),
             Err(RecvTimeoutError::Timeout) => purge = purge.and_then(|purge| purge.step(settings)),
             Err(RecvTimeoutError::Disconnected) => return,
         }

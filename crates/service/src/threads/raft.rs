@@ -205,7 +205,7 @@ impl RaftMachine {
             }
             Effect::SendSnapshot(message) => drop(self.commit.send(CommitCommand::SendSnapshot(Box::new(message)))),
             Effect::ReadWal(request) => drop(self.wal_reads.send(request)),
-            Effect::Purge => drop(self.chores.send(Chore::Purge)),
+            Effect::Purge => drop(self.chores.send(Chore::Purge(self.replicator.wal_needed_from()))),
         }
     }
 }

@@ -1,8 +1,10 @@
-//! The thread that reads entries from the WAL for lagging followers.
+//! The thread that reads entries from the WAL for lagging followers, and surveys its segments.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Sender, unbounded};
+use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
+use member::internal::WalSurveyor;
 use member::replicate::{Input, WalRead, WalReader};
 use telemetry::log::{self, field};
 use wal::WalError;
@@ -11,12 +13,27 @@ use super::Settings;
 use crate::node::Node;
 use crate::queues::{RaftCommand, spawn};
 
-/// The queue holds at most one request per follower. The thread exits when the sender is dropped.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The queue holds a few requests per follower at most. The thread exits when the sender is dropped.
 pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     let (sender, requests) = unbounded::<WalRead>();
     let mut reader = WalReader::new(&settings.disk, &settings.wal_dir);
+    let mut surveyor = WalSurveyor::new(&settings.disk, &settings.wal_dir);
+    let settings = settings.clone();
     spawn("wal-read", move || {
-        for request in requests {
+        let mut next_survey = Instant::now();
+        loop {
+            if Instant::now() >= next_survey {
+                survey(&mut surveyor, &node, &settings);
+                next_survey = Instant::now() + SURVEY_INTERVAL;
+            }
+            let request = match requests.recv_deadline(next_survey) {
+                Ok(request) => request,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            surveyor.note_read(request.from);
             let entries = reader.read(request).unwrap_or_else(|error| {
                 report_failure(&node, request, &error);
                 Vec::new()
@@ -27,13 +44,22 @@ pub(super) fn start(node: Arc<Node>, settings: &Settings) -> Sender<WalRead> {
     sender
 }
 
+fn survey(surveyor: &mut WalSurveyor, node: &Node, settings: &Settings) {
+    // Each purge logs the same error.
+    if surveyor.measure(node.backend().size(), node.progress()).is_ok() {
+        let Settings { disk, wal_dir, backup, .. } = settings;
+        surveyor.evict_idle(backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir)), node.progress());
+    }
+}
+
 fn report_failure(node: &Node, request: WalRead, error: &WalError) {
     let fields = [
         field("remote-peer-id", request.peer.to_string()),
         field("index", request.from),
         field("error", error.to_string()),
     ];
-    if matches!(error, WalError::FileNotFound { .. }) {
+    // A snapshot that this member has received leaves a gap.
+    if matches!(error, WalError::FileNotFound { .. } | WalError::Gap { .. }) {
         log::info(
             "a follower needs entries that were purged from the WAL; it gets a snapshot",
             &fields,

@@ -9,7 +9,7 @@ use testkit::wait::{ensure, until};
 
 const CALLS: &str = "--trace=/^(p?write|send|copy_file_range|fsync|fdatasync|fadvise64|rename|mkdir)";
 /// A member does not need these files after a power loss, so it does not sync them.
-const DISPOSABLE: [&str; 3] = ["checksums", "checksums.tmp", "clean-stop"];
+const DISPOSABLE: [&str; 4] = ["checksums", "checksums.tmp", "clean-stop", "unsynced"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {

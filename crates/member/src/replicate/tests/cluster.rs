@@ -6,6 +6,7 @@ use raft::Storage;
 use super::*;
 
 mod backfill;
+mod catch_up;
 mod departure;
 mod early_commit;
 mod failover;

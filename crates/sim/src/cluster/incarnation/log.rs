@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use api::pb::{raftpb, walpb};
+use member::internal::segments_from;
 use member::replicate::{Input, LogAck, LogBatch, WalRead};
 use member::snapshot::Incoming;
 
@@ -55,6 +56,25 @@ impl Incarnation {
             Err(_) => {}
         }
         self.step(Input::WalRead(request, entries.unwrap_or_default()), out)
+    }
+
+    pub(super) fn survey_wal(&mut self) {
+        if let Some(surveyor) = &mut self.surveyor {
+            let _ = surveyor.measure(self.parts.backend.size(), &self.parts.progress);
+        }
+    }
+
+    pub(super) fn purge(&self, out: &mut Output) {
+        let (wal, snap) = (self.config.wal_dir(), self.config.snap_dir());
+        let missed = self
+            .replicator
+            .wal_needed_from()
+            .map_or(0, |index| segments_from(&self.disk, &wal, index));
+        let keep = self.config.max_wals.max(missed);
+        let purged = member::snapshot::purge(&self.disk, &wal, &snap, keep, self.config.max_snapshots);
+        if purged.is_ok_and(|files| !files.is_empty()) {
+            out.reached.push("old files were purged");
+        }
     }
 
     /// Writes all queued commands, and schedules their sync after the simulated disk latency.

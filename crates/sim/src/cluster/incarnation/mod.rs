@@ -31,11 +31,11 @@ use member::driver::{self, ApplyCommand};
 use member::duties::VersionMonitor;
 use member::handles::Handles;
 use member::internal::lease_call;
+use member::internal::{WalSurveyor, open_keeping_cache};
 use member::maintenance::corruption::{self, Mismatch};
 use member::propose::Body;
 use member::removal::RemovalDetector;
 use member::replicate::{Effect, Effects, ElectionCause, Input, ReplicationStatus, Replicator, WalRead, WalReader};
-use member::snapshot;
 use prost::Message;
 use world::DynDisk;
 
@@ -165,6 +165,7 @@ pub struct Incarnation {
     outcome: ApplyOutcome,
     log: LogActor,
     wal_reader: WalReader,
+    surveyor: Option<WalSurveyor>,
     apply: ApplyActor,
     commit: CommitActor,
     compact: CompactActor,
@@ -212,11 +213,16 @@ impl Incarnation {
         unix_ms: u64,
         policies: Policies,
         injected: Option<InjectedBug>,
+        restarts_cheaply: bool,
     ) -> Result<Incarnation, Stop> {
         if injected == Some(InjectedBug::IndexApart) {
             injected::rewind_consistent_index(&disk, &config.db_path())?;
         }
-        let mut parts = bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?;
+        let mut parts = if restarts_cheaply {
+            open_keeping_cache(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?.0
+        } else {
+            bootstrap::open(&disk, config, Duration::ZERO, unix_ms).map_err(stop)?
+        };
         if injected == Some(InjectedBug::OverwrittenEntriesReturn) {
             let start = &mut parts.start;
             let all = super::replay::replay_as_etcd(&disk, &config.wal_dir(), start.snapshot.0.0, true);
@@ -234,6 +240,8 @@ impl Incarnation {
         };
         if is_etcd {
             replicator.disable_fast_failover();
+        } else if restarts_cheaply {
+            replicator.enable_wal_catch_up(true);
         }
         // In a mixed cluster, a member may also be of a release that has only fast failover.
         let is_previous =
@@ -255,6 +263,7 @@ impl Incarnation {
             parts,
             replicator,
             config: config.clone(),
+            surveyor: restarts_cheaply.then(|| WalSurveyor::new(&disk, &config.wal_dir())),
             wal_reader: WalReader::new(&disk, &config.wal_dir()),
             disk,
             injected,
@@ -412,13 +421,7 @@ impl Incarnation {
             Effect::Send(messages) => out.sends.extend(messages),
             Effect::SendSnapshot(message) => self.commit.send_snapshot(message),
             Effect::ReadWal(request) => out.work.push((Work::ReadWal(request), Actor::Log)),
-            Effect::Purge => {
-                let (wal, snap) = (self.config.wal_dir(), self.config.snap_dir());
-                let purged = snapshot::purge(&self.disk, &wal, &snap, self.config.max_wals, self.config.max_snapshots);
-                if purged.is_ok_and(|files| !files.is_empty()) {
-                    out.reached.push("old files were purged");
-                }
-            }
+            Effect::Purge => self.purge(out),
             Effect::Stop(reason) => {
                 let reason = Stop(reason);
                 if self.injected != Some(InjectedBug::LostHistory) || !reason.is_contradiction() {
@@ -467,6 +470,7 @@ impl Incarnation {
     fn duty(&mut self, out: &mut Output) -> Result<(), Stop> {
         out.work.push((Work::Duty, Actor::Other(driver::DUTY_INTERVAL.as_micros() as u64)));
         self.enqueue_apply(ApplyCommand::Duty, out);
+        self.survey_wal();
         if self.injected == Some(InjectedBug::LeaseOfTheDeposed) {
             self.expire_leases_as_deposed_leader(out)?;
         }
