@@ -9,7 +9,7 @@ use bolt::WriteTx;
 use bytes::Bytes;
 use world::fail;
 
-use crate::checksums::{Checks, Entry, Position, Sums, small_sum};
+use crate::checksums::{Checks, Entry, Position, RewritePolicy, Sums, small_sum};
 use crate::pending::{Epoch, EpochView};
 use crate::removal::free_unread;
 use crate::{BackendError, Bucket, ReadView, Shared, Slot, Stage, schema};
@@ -33,6 +33,7 @@ pub struct Committer {
     /// Loaded again for each commit, because a snapshot from the leader may have replaced the database.
     slot: Slot,
     failed: bool,
+    rewrite_policy: RewritePolicy,
     /// Committed epochs, kept until no view refers to them. This thread then frees their thousands of values, instead
     /// of a reader or the applier that drops the last view.
     written: Vec<Arc<Epoch>>,
@@ -43,6 +44,7 @@ impl Committer {
         Committer {
             slot,
             failed: false,
+            rewrite_policy: RewritePolicy::default(),
             written: Vec::new(),
         }
     }
@@ -73,7 +75,7 @@ impl Committer {
                 let checks = write(&shared, &sealed, on_stage).inspect_err(|error| shared.note_failure(error))?;
                 shared.publish(sealed.end.applied, checks.clone());
                 if let Some((journal, checks)) = shared.journal().zip(checks) {
-                    journal.lock().committed(&checks.sums, &shared.db);
+                    journal.lock().committed(&checks.sums, &shared.db, self.rewrite_policy);
                 }
                 self.failed = false;
                 self.written.retain(|epoch| Arc::strong_count(epoch) > 1);
@@ -95,7 +97,7 @@ impl Committer {
             return;
         }
         if let Some(journal) = self.slot.load().journal() {
-            journal.lock().continue_rewrite();
+            journal.lock().continue_rewrite(self.rewrite_policy);
         }
     }
 
@@ -119,9 +121,7 @@ impl Committer {
         self.failed = true;
         let shared = self.slot.load_full();
         shared.before_commit();
-        // With larger pages, a step must not write more, or WAL syncs would wait for it.
-        let scaled = max_pages / (shared.db.page_size() / 4096).max(1);
-        let reclaimed = shared.db.reclaim(scaled.max(max_pages.min(8))).map_err(BackendError::from);
+        let reclaimed = shared.db.reclaim(step_pages(&shared.db, max_pages)).map_err(BackendError::from);
         let reclaimed = reclaimed.inspect_err(|error| shared.note_failure(error))?;
         // Replace the base at once, because the old one pins the pages that were moved.
         shared.rebase(shared.checks());
@@ -129,11 +129,34 @@ impl Committer {
         Ok(reclaimed)
     }
 
+    /// What the next [`Committer::reclaim`] reads, for another thread to load first.
+    #[doc(hidden)]
+    pub fn reclaim_reads(&self, max_pages: usize) -> bolt::internal::ReclaimReads {
+        let shared = self.slot.load();
+        shared.db.reclaim_reads(step_pages(&shared.db, max_pages))
+    }
+
+    /// See [`bolt::Db::end_reclaim`].
+    #[doc(hidden)]
+    pub fn end_reclaim(&mut self) {
+        self.slot.load().db.end_reclaim();
+    }
+
+    #[doc(hidden)]
+    pub fn set_rewrite_policy(&mut self, policy: RewritePolicy) {
+        self.rewrite_policy = policy;
+    }
+
     /// See [`bolt::Db::reserve`].
     #[doc(hidden)]
     pub fn reserve(&mut self, bytes: u64) {
         self.slot.load().db.reserve(bytes);
     }
+}
+
+/// With larger pages, a step must not write more, or WAL syncs would wait for it.
+fn step_pages(db: &bolt::Db, max_pages: usize) -> usize {
+    (max_pages / (db.page_size() / 4096).max(1)).max(max_pages.min(8))
 }
 
 /// Returns the checksums of the new commit.

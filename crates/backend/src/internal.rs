@@ -1,7 +1,7 @@
 //! For Quorate's other crates only. No release promises these items.
 
-pub use bolt::internal::previous_commit;
+pub use bolt::internal::{ReclaimReads, previous_commit};
 
 pub use crate::checksums::testimony::{confirms, had_more_revisions, lacks_revisions, last_consistent_index};
-pub use crate::checksums::{DiskCheck, Record, unverified_marker};
+pub use crate::checksums::{DiskCheck, Record, RewritePolicy, VerifiedImage, unverified_marker};
 pub use crate::removal::{Removal, Scope};

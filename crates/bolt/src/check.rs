@@ -180,7 +180,7 @@ pub(crate) fn check<'v>(
 }
 
 /// Reads the meta pages from the file, because reading the map would race with the writer's update of one.
-fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
+pub(crate) fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
     for page in 0..2 {
         let mut bytes = [0; META_BYTES];
         if let Err(error) = version
@@ -212,7 +212,7 @@ fn check_metas(version: &Version, faults: &mut Vec<Fault>) {
 }
 
 /// The pages in the stored freelist, or `None` if the file has none.
-fn stored_free_pages(version: &Version, report: &mut CheckReport) -> Option<PageSet> {
+pub(crate) fn stored_free_pages(version: &Version, report: &mut CheckReport) -> Option<PageSet> {
     if version.meta.freelist == NO_FREELIST {
         return None;
     }

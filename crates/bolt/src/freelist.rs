@@ -14,6 +14,9 @@ use crate::page::{FREELIST, HEADER, PageId, u64_at};
 use crate::version::Version;
 use crate::{PageError, PageFault};
 
+/// Commits wait for the search for a window, so it examines only this many of the lowest free runs.
+const MAX_WINDOW_RUNS: usize = 1 << 16;
+
 /// Contiguous pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Run {
@@ -69,6 +72,8 @@ pub(crate) struct Freelist {
     readers: Vec<u64>,
     /// `release` has examined the pages freed by commits up to this txid.
     released_to: u64,
+    /// [`Packing::end`] while a defragmentation moves pages. It would have to move those that commits put beyond it.
+    pub packed_end: Option<PageId>,
 }
 
 impl Freelist {
@@ -139,6 +144,13 @@ impl Freelist {
     /// Allocates an entire run: the smallest with `want` pages, or else the largest, if it has `need` pages.
     pub fn take(&mut self, need: u64, want: u64) -> Option<Run> {
         debug_assert!(need > 0 && need <= want);
+        if let Some(end) = self.packed_end {
+            let runs = |len| self.lowest_of_each_length(len, Run::NONE);
+            let fitting = runs(want).find(|run| run.start < end);
+            let low = fitting.or_else(|| runs(need).filter(|run| run.start < end).last());
+            let run = low.or_else(|| runs(need).min())?;
+            return Some(self.take_run(run.start, run.len));
+        }
         let fitting = self.by_len.range((want, 0)..).next().copied();
         let (len, start) = fitting.or_else(|| self.by_len.last().copied().filter(|(len, _)| *len >= need))?;
         Some(self.take_run(start, len))
@@ -182,6 +194,7 @@ impl Freelist {
         let runs: Vec<Run> = self
             .runs
             .range(..limit)
+            .take(MAX_WINDOW_RUNS)
             .map(|(start, len)| Run { start: *start, len: *len })
             .collect();
         let mut best: Option<(Run, u64)> = None;

@@ -23,6 +23,7 @@
 //! | `write`, `tree`, `spill`, `split`, `commit` | write transactions, from in-memory nodes to synced pages |
 //! | `reclaim`, `merge`, `occupants` | online defragmentation |
 //! | `compact`, `image` | copying to a new file; the snapshot image |
+//! | `layout`, `slices` | checks in small steps: of an image in file order, and of a bucket in key order |
 
 mod check;
 #[cfg(test)]
@@ -38,6 +39,7 @@ mod image;
 #[doc(hidden)]
 pub mod internal;
 mod label;
+mod layout;
 mod leaves;
 mod merge;
 mod meta;
@@ -48,6 +50,7 @@ mod previous;
 mod read;
 mod readahead;
 mod reclaim;
+mod slices;
 mod spill;
 mod split;
 mod stats;

@@ -18,7 +18,7 @@ const FILL: f32 = 0.9;
 const MIN_SAVING_DIVISOR: usize = 16;
 
 /// The position of the merge pass: everything before this key of this top-level bucket has been examined.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct MergeCursor {
     bucket: Vec<u8>,
     key: Vec<u8>,
@@ -114,6 +114,22 @@ impl Tree {
 }
 
 impl MergeCursor {
+    /// Reads the first pages of about `count` leaves from here on, and calls `pause` after each slice.
+    pub fn load_leaves(mut self, tx: &ReadTx, mut count: usize, pause: &mut dyn FnMut()) -> Result<(), PageError> {
+        while count > 0
+            && let Some(bucket) = self.bucket(tx)?
+        {
+            let leaves = bucket.leaves_from(&self.key)?;
+            count = count.saturating_sub(leaves.len());
+            match leaves.last().and_then(|(_, bounds)| bounds.max) {
+                Some(key) => self.key = key.to_vec(),
+                None => self.next_bucket(),
+            }
+            pause();
+        }
+        Ok(())
+    }
+
     /// The bucket at or after the cursor, or `None` after the last one.
     fn bucket<'t>(&mut self, tx: &'t ReadTx) -> Result<Option<Bucket<'t>>, PageError> {
         let mut cursor = tx.root().cursor();

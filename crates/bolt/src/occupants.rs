@@ -23,7 +23,7 @@ pub(crate) struct Occupant {
     pub key: Vec<u8>,
 }
 
-struct BucketRoot<'t> {
+pub(crate) struct BucketRoot<'t> {
     name: Option<&'t [u8]>,
     page: PageId,
 }
@@ -66,7 +66,7 @@ impl WriteTx<'_> {
     }
 }
 
-fn bucket_roots(tx: &ReadTx) -> Result<Vec<BucketRoot<'_>>, PageError> {
+pub(crate) fn bucket_roots(tx: &ReadTx) -> Result<Vec<BucketRoot<'_>>, PageError> {
     let mut roots = vec![BucketRoot {
         name: None,
         page: tx.version.meta.root,
@@ -81,7 +81,11 @@ fn bucket_roots(tx: &ReadTx) -> Result<Vec<BucketRoot<'_>>, PageError> {
 }
 
 /// The node that begins at this page, if there is one.
-fn occupant_at(version: &Version, roots: &[BucketRoot<'_>], id: PageId) -> Result<Option<Occupant>, PageError> {
+pub(crate) fn occupant_at(
+    version: &Version,
+    roots: &[BucketRoot<'_>],
+    id: PageId,
+) -> Result<Option<Occupant>, PageError> {
     let Ok(node) = version.node(id) else { return Ok(None) };
     let key = if node.count == 0 { Some(&[][..]) } else { node.key(0) };
     let Some(key) = key else { return Ok(None) };

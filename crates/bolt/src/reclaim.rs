@@ -6,13 +6,16 @@
 //! them; then the high-water mark is lowered past them, and the file is truncated. A page that was rewritten since it
 //! was listed is skipped.
 //!
-//! Commits wait for a step, so its reads, writes and truncation must not grow with the file.
+//! Commits wait for a step, so its reads, writes and truncation must not grow with the file. Another thread
+//! can do its reads in advance (`reads`).
 //!
 //! A large value needs a long free run. If there is none, one step evacuates the window with the most free pages, and
 //! the next moves the value there.
 //!
 //! Only free pages are truncated, so neither an open reader nor the older meta page references them. That meta page's
 //! high-water mark must also stay within the file, so truncation stops at the higher of the two marks.
+
+pub(crate) mod reads;
 
 use std::ops::Range;
 
@@ -80,7 +83,21 @@ pub(crate) struct Plan {
     stalled: u32,
 }
 
+impl Writer {
+    fn end_reclaim(&mut self) {
+        self.plan = None;
+        self.merge_cursor = MergeCursor::default();
+        self.freelist.packed_end = None;
+    }
+}
+
 impl Db {
+    /// Abandons a defragmentation that is not `done`.
+    #[doc(hidden)]
+    pub fn end_reclaim(&self) {
+        self.writer.lock().end_reclaim();
+    }
+
     /// Runs one step of online defragmentation. Call it repeatedly until the result is `done`.
     ///
     /// The first steps each merge about `max_pages` leaves. Later ones move about `max_pages` pages from the end of the
@@ -104,8 +121,7 @@ impl Db {
         // they would grow the file.
         let freelist = &tx.writer.freelist;
         if freelist.is_held() && freelist.pending_pages() > freelist.free_pages().max(MIN_PINNED_PAGES) {
-            tx.writer.plan = None;
-            tx.writer.merge_cursor = MergeCursor::default();
+            tx.writer.end_reclaim();
             return Ok(Reclaimed {
                 done: true,
                 held: true,
@@ -116,6 +132,7 @@ impl Db {
         if !tx.writer.merge_cursor.done {
             return self.merge_step(tx, max_pages);
         }
+        tx.writer.freelist.packed_end = Some(tx.writer.freelist.live_pages(tx.tree.base.meta.mark));
         let mut last = tx.writer.plan.take();
         let (mut moved, mut avoid) = match &mut last {
             Some(plan) => tx.move_pages(plan, max_pages)?,
@@ -152,7 +169,7 @@ impl Db {
         let truncated = self.truncate_file(&mut writer)?;
         let done = is_packed && truncated < MAX_TRUNCATED_BYTES;
         if done {
-            writer.merge_cursor = MergeCursor::default();
+            writer.end_reclaim();
         } else {
             writer.plan = Some(plan);
         }

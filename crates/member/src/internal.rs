@@ -23,6 +23,10 @@ pub mod lifecycle {
     pub use crate::lifecycle::*;
 }
 
+pub mod parts {
+    pub use crate::snapshot::parts::{PART_BYTES, encode, places};
+}
+
 pub mod recheck {
     pub use crate::maintenance::recheck::*;
 }

@@ -7,17 +7,20 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bolt::internal::Label;
 use bolt::{Announcement, Db, UsedPages};
+use parking_lot::Mutex;
 use world::{DiskFile, DynDisk, OpenMode};
 
 use super::Checksums;
-use super::frame::{Frame, Frames, HEADER_1, Reader};
-use super::rewrite::{GradualRewrite, Rewrite, Rewritten, Size, last_commit};
+use super::copier::{RewritePolicy, SharedRewrite};
+use super::frame::{Frame, Frames, HEADER_1, Reader, Tally};
+use super::rewrite::{GradualRewrite, Rewrite, last_commit};
 use super::table::{Entry, Position, Table};
 
-/// The file is rewritten when it exceeds twice its size after the last rewrite by this much.
+/// The file is rewritten when it exceeds twice the size of its live entries by this much.
 const SLACK_BYTES: u64 = 1 << 20;
 /// After a failed write, this many commits pass before the next attempt.
 const RETRY_COMMITS: u32 = 600;
@@ -57,10 +60,11 @@ pub(crate) struct Journal {
     disk: DynDisk,
     pub options: Checksums,
     /// `None` while the file does not follow the database.
-    open: Option<Frames>,
-    rewritten: Size,
+    pub(super) open: Option<Frames>,
+    /// The file before the last rewrite. The copier closes it, because that waits until its blocks are freed.
+    pub(super) replaced: Option<Frames>,
     /// Only while `open` has outlines.
-    rewrite: Option<GradualRewrite>,
+    pub(super) rewrite: Option<SharedRewrite>,
     /// Another journal may use the file's names by now.
     is_retired: bool,
     commits_until_retry: u32,
@@ -106,7 +110,7 @@ impl Journal {
             disk: disk.clone(),
             options: options.clone(),
             open: None,
-            rewritten: Size::default(),
+            replaced: None,
             rewrite: None,
             is_retired: false,
             commits_until_retry: 0,
@@ -133,7 +137,7 @@ impl Journal {
         let (mut added, mut deleted, mut used) = (Vec::new(), Vec::new(), UsedPages::none(base));
         let (fingerprint, mut last, mut next) = (base.fingerprint(), None, reader.next().map_err(unusable)?);
         let label = db.label().ok();
-        let mut proven_entries = 0;
+        let (mut proven_entries, mut tally) = (0, Tally::default());
         while let Some((frame, end)) = next {
             // The previous commit is two frames behind if the one after the last was interrupted.
             if is_read_only
@@ -154,12 +158,7 @@ impl Journal {
                 }
                 deleted.extend(frame.deleted());
                 frame.change_pages(&mut used);
-                if self.rewritten.bytes == 0 && frame.fingerprint != 0 {
-                    self.rewritten = Size {
-                        bytes: end.len,
-                        entries: added.len(),
-                    };
-                }
+                tally.add(&frame);
                 last = Some((frame, end));
             }
         }
@@ -170,7 +169,8 @@ impl Journal {
         deleted.sort_unstable();
         let has_outlines = reader.has_outlines;
         self.open = (!is_read_only).then_some(Frames {
-            file,
+            file: file.into(),
+            tally,
             end,
             has_outlines,
             replaces_scan: has_outlines,
@@ -298,12 +298,8 @@ impl Journal {
     /// `rewrite` has all entries of `sums`, which are those of the last commit.
     pub(super) fn replace(&mut self, mut rewrite: Rewrite, sums: &Sums, db: &Db) {
         self.prepare(sums, [], &[]);
-        let replaced = rewrite.end_with(&last_commit(sums, db)).and_then(|bytes| {
+        let replaced = rewrite.end_with(&last_commit(sums, db)).and_then(|_| {
             self.switch_to(rewrite.install(&self.options.path)?);
-            self.rewritten = Size {
-                bytes,
-                entries: sums.table.len(),
-            };
             Ok(())
         });
         self.note(replaced);
@@ -339,18 +335,18 @@ impl Journal {
         self.synced
     }
 
-    /// Call it after each commit. Rewrites a file that has grown too long, or whose last write failed.
-    pub fn committed(&mut self, sums: &Sums, db: &Db) {
+    /// Call it after each commit. Rewrites a file that is mostly garbage, or whose last write failed.
+    pub fn committed(&mut self, sums: &Sums, db: &Db, policy: RewritePolicy) {
         self.commits_until_retry = self.commits_until_retry.saturating_sub(1);
-        let is_long = |open: &Frames| {
-            let has_shrunk = sums.table.len() < self.rewritten.entries / 4;
-            open.end.len > SLACK_BYTES + if has_shrunk { 0 } else { 2 * self.rewritten.bytes }
-        };
+        // Compactions that follow each other without a gap must not postpone it forever.
+        let factor = if policy.is_compacting { 4 } else { 2 };
+        let is_long = |open: &Frames| open.end.len > SLACK_BYTES + factor * open.tally.len_with(sums.table.len());
         let is_due = self.open.as_ref().map_or(self.commits_until_retry == 0, is_long);
         if is_due && self.rewrite.is_none() && !self.is_retired {
             match self.open.as_ref().filter(|open| open.has_outlines) {
                 Some(open) => {
-                    self.rewrite = Some(GradualRewrite::begin(self.begin_rewrite(open.replaces_scan), open, sums, db))
+                    let rewrite = GradualRewrite::begin(self.begin_rewrite(open.replaces_scan), open, sums, db);
+                    self.rewrite = Some(SharedRewrite(Arc::new(Mutex::new(Some(rewrite)))));
                 }
                 // Only the file had the outlines. The checksums alone are much smaller, and come from memory.
                 None => {
@@ -360,19 +356,28 @@ impl Journal {
                 }
             }
         }
-        self.continue_rewrite();
+        self.continue_rewrite(policy);
     }
 
-    /// Runs one step of the rewrite in progress, if there is one. Call it only between commits.
-    pub fn continue_rewrite(&mut self) {
-        let (Some(rewrite), Some(open)) = (&mut self.rewrite, &self.open) else {
+    /// Ends a rewrite that has caught up. Without a copier, it first runs a step. Call it only between commits.
+    pub fn continue_rewrite(&mut self, policy: RewritePolicy) {
+        let (Some(rewrite), Some(open)) = (&self.rewrite, &self.open) else {
             return;
         };
-        match rewrite.step(open, &self.options.path) {
-            Ok(None) => {}
-            Ok(Some(Rewritten { frames, size })) => {
+        let copied = rewrite.0.try_lock().and_then(|mut rewrite| {
+            if !policy.has_copier {
+                rewrite.as_mut()?.copy(open);
+            }
+            rewrite.take_if(|rewrite| !rewrite.is_copying())
+        });
+        let Some(copied) = copied else { return };
+        match copied.finish(open, &self.options.path) {
+            Ok(frames) => {
+                if policy.has_copier {
+                    self.replaced = self.open.take();
+                }
                 self.switch_to(frames);
-                (self.rewritten, self.rewrite) = (size, None);
+                self.rewrite = None;
             }
             Err(error) => self.note(Err(error)),
         }

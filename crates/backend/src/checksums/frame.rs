@@ -2,6 +2,7 @@
 
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bolt::internal::Label;
 use bytes::Buf;
@@ -140,9 +141,34 @@ impl End {
     }
 }
 
+/// What a file's frames have added, to estimate how much of it a rewrite would keep.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tally {
+    entries: u64,
+    entry_bytes: u64,
+    /// For the longest list of pages, which is usually that of the last rewrite.
+    page_bytes: u64,
+}
+
+impl Tally {
+    pub fn add(&mut self, frame: &Frame) {
+        self.entries += (frame.added.len() / ENTRY_BYTES) as u64;
+        // The numbers are varints, which take about this much.
+        self.entry_bytes += (frame.added_bytes() + 2 * frame.lengths.len()) as u64;
+        self.page_bytes = self.page_bytes.max(3 * frame.allocated.len() as u64);
+    }
+
+    /// The length of the file with only this many of its entries.
+    pub fn len_with(&self, entries: usize) -> u64 {
+        self.page_bytes + entries as u64 * self.entry_bytes.div_ceil(self.entries.max(1))
+    }
+}
+
 /// An open checksum file.
+#[derive(Clone)]
 pub(super) struct Frames {
-    pub file: Box<dyn DiskFile>,
+    pub file: Arc<dyn DiskFile>,
+    pub tally: Tally,
     pub end: End,
     pub has_outlines: bool,
     /// It is of version 2.
@@ -154,7 +180,8 @@ impl Frames {
     pub fn create(file: Box<dyn DiskFile>, has_outlines: bool) -> io::Result<Frames> {
         file.write_at(if has_outlines { HEADER } else { HEADER_1 }, 0)?;
         Ok(Frames {
-            file,
+            file: file.into(),
+            tally: Tally::default(),
             end: End::START,
             has_outlines,
             replaces_scan: has_outlines,
@@ -178,6 +205,7 @@ impl Frames {
         head[..8].copy_from_slice(&(body.len() as u64).to_le_bytes());
         head[8..].copy_from_slice(&crc.to_le_bytes());
         self.file.write_at(&bytes, self.end.len)?;
+        self.tally.add(frame);
         self.end = End {
             len: self.end.len + bytes.len() as u64,
             crc,

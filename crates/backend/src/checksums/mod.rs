@@ -3,17 +3,19 @@
 //! A commit computes them from the values in memory. Views compare what they read from the file with them. The first
 //! difference is kept for [`crate::Backend::damage`].
 
+mod copier;
 mod disk_check;
 mod file;
 mod findings;
 mod frame;
+mod image;
 mod rewrite;
 mod scan;
 mod startup;
 mod table;
 pub(crate) mod testimony;
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -21,10 +23,12 @@ use parking_lot::Mutex;
 
 use crate::{BackendError, Bucket, ReadView, RevisionKey, open};
 
+pub use copier::RewritePolicy;
 pub use disk_check::DiskCheck;
 pub(crate) use file::{Journal, Sums};
 pub use file::{Unusable, remove as remove_checksums, unverified_marker};
 pub(crate) use findings::Findings;
+pub use image::VerifiedImage;
 pub use scan::Record;
 pub(crate) use startup::{Started, Startup};
 pub(crate) use table::{Entries, Entry, Position};
@@ -230,22 +234,27 @@ impl ReadView {
     pub fn scrub(&self, from: RevisionKey, bytes: usize) -> Result<Option<RevisionKey>, BackendError> {
         /// What a record costs beyond its value, in bytes that could be verified in the same time.
         const RECORD_COST: usize = 256;
-        let view = self.committed();
-        let (keys, mut left, mut result) = (view.keys()?, bytes, Ok(None));
-        from.with_bytes(|from| {
-            view.scan_keys(from, &[], true, &mut |key, value| {
-                let at = RevisionKey::parse(key).unwrap_or_default();
-                // A scan does not use the keys of branch pages, and a lookup does.
-                result = if left == 0 { Ok(Some(at)) } else { keys.get(at).map(|_| None) };
-                left = left.saturating_sub(value.len() + RECORD_COST);
-                if matches!(result, Ok(None)) {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
+        let bucket = self.base().bucket(Bucket::Key.name()).map_err(|error| self.damaged(error))?;
+        let bucket = bucket.ok_or_else(|| self.damaged(BackendError::MissingBucket(Bucket::Key.title())))?;
+        let mut expected = self.checks().map(|checks| (checks, checks.sums.table.from(Position::of(from))));
+        let mut compare = |found| match &mut expected {
+            Some((checks, entries)) => checks.compare(entries.next(), found, false),
+            None => Ok(()),
+        };
+        let first = from.with_bytes(<[u8]>::to_vec);
+        let (mut next, mut left) = (Some(&first[..]), bytes);
+        while let Some(from) = next {
+            let slice = bucket.checked_slice(from).map_err(|error| self.damaged(error))?;
+            for (key, value) in slice.elements {
+                compare(Some((key, value)))?;
+                if left == 0 {
+                    return Ok(Some(RevisionKey::parse(key).unwrap_or_default()));
                 }
-            })
-        })?;
-        result
+                left = left.saturating_sub(value.len() + RECORD_COST);
+            }
+            next = slice.next;
+        }
+        compare(None).map(|()| None)
     }
 
     /// Verifies the base commit's buckets other than `key`, and returns their checksum.

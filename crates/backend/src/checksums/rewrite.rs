@@ -11,9 +11,9 @@ use super::frame::{End, Frame, Frames, Reader};
 use super::table::{Entry, Position, Table};
 
 /// The size of the frames of a rewrite. A sync of much more would delay those of the WAL.
-const FRAME_BYTES: usize = 4 << 20;
+const FRAME_BYTES: usize = 1 << 20;
 /// How much of the old file one step of a [`GradualRewrite`] reads, in addition to what commits have appended.
-const STEP_BYTES: u64 = 2 << 20;
+const STEP_BYTES: u64 = 1 << 20;
 
 /// A new file under a temporary name. Dropping it removes the file: on a full disk, the WAL and the database need the
 /// space.
@@ -118,7 +118,7 @@ pub(super) fn last_commit(sums: &Sums, db: &Db) -> Frame {
     frame
 }
 
-/// A rewrite in short steps between commits. At millions of revisions, the file takes seconds to copy, and the applier
+/// A rewrite in short steps. At millions of revisions, the file takes seconds to copy, and the applier
 /// would have to wait for the next commit.
 ///
 /// It copies the entries of one commit, the *base*, and then the frames that later commits have appended. The old file
@@ -134,21 +134,8 @@ pub(super) struct GradualRewrite {
     read: End,
     /// The length of the old file at the previous step.
     previous_len: u64,
-    /// The length of the new file up to the base's frame, once that is written.
-    new_base_end: u64,
-}
-
-/// The result of a rewrite.
-pub(super) struct Rewritten {
-    pub frames: Frames,
-    pub size: Size,
-}
-
-/// The size of a checksum file without the frames that were appended since it was written.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Size {
-    pub bytes: u64,
-    pub entries: usize,
+    /// Set once a step has reached the end of the old file, or has failed.
+    outcome: Option<io::Result<()>>,
 }
 
 impl GradualRewrite {
@@ -162,14 +149,38 @@ impl GradualRewrite {
             base_end: old.end.len,
             read: End::START,
             previous_len: old.end.len,
-            new_base_end: 0,
+            outcome: None,
         }
     }
 
-    /// Copies more of `old` than has been appended since the last step. After the last frame, it replaces `path`.
-    pub fn step(&mut self, old: &Frames, path: &Path) -> io::Result<Option<Rewritten>> {
+    pub fn is_copying(&self) -> bool {
+        self.outcome.is_none()
+    }
+
+    /// Copies more of `old` than has been appended since the last step. A commit may be in progress.
+    pub fn copy(&mut self, old: &Frames) {
         let appended = old.end.len - std::mem::replace(&mut self.previous_len, old.end.len);
         let until = old.end.len.min(self.read.len + STEP_BYTES + 2 * appended);
+        let mut copied = self.copy_until(old, until);
+        let is_last = self.read.len == old.end.len;
+        if !is_last {
+            copied = copied.and_then(|()| self.new.flush());
+        }
+        if is_last || copied.is_err() {
+            self.outcome = Some(copied);
+        }
+    }
+
+    /// Copies the frames since the last step, and replaces `path`. Call it only between commits.
+    pub fn finish(mut self, old: &Frames, path: &Path) -> io::Result<Frames> {
+        self.outcome.take().transpose()?;
+        self.copy_until(old, old.end.len)?;
+        let mut frames = self.new.install(path)?;
+        frames.has_outlines = true;
+        Ok(frames)
+    }
+
+    fn copy_until(&mut self, old: &Frames, until: u64) -> io::Result<()> {
         let mut reader = Reader::resume(&*old.file, old.end.len, self.read);
         while self.read.len < until {
             let (frame, end) = reader.next()?.ok_or_else(lacks_revisions)?;
@@ -183,19 +194,10 @@ impl GradualRewrite {
                 if self.next.is_some() {
                     return Err(lacks_revisions());
                 }
-                self.new_base_end = self.new.end_with(&self.base)?;
+                self.new.end_with(&self.base)?;
             }
         }
-        if self.read.len < old.end.len {
-            return self.new.flush().map(|()| None);
-        }
-        let size = Size {
-            bytes: self.new_base_end,
-            entries: self.table.len(),
-        };
-        let mut frames = self.new.install(path)?;
-        frames.has_outlines = true;
-        Ok(Some(Rewritten { frames, size }))
+        Ok(())
     }
 
     fn copy_base_entries(&mut self, frame: &Frame) {

@@ -147,3 +147,32 @@ fn large_values_that_compete_for_one_run_do_not_end_it() {
         assert!(free < size / 20, "{free} of {size} bytes are free with values of {large}");
     }
 }
+
+#[test]
+fn a_step_finds_its_pages_loaded() {
+    let db = fragmented(12_000, |n| if n % 50 == 0 { 10_000 } else { 900 }, |n| n < 3_000 || n % 3 == 0);
+    let (version, cold) = ColdMap::over(&db);
+    db.publish(&mut db.writer.lock(), version);
+    let cached = || cold.prefetched.lock().union(&cold.missed.lock()).count();
+    let (mut loaded, mut missed) = (0, 0);
+    let is_done = (0..1000).any(|_| {
+        cold.evict();
+        let mut before = 0;
+        db.reclaim_reads(128).load(&mut || {
+            assert!(cached() - before < 300, "a slice is too large");
+            before = cached();
+        });
+        let step = db.reclaim(128).unwrap();
+        (loaded, missed) = (loaded + before, missed + cached() - before);
+        step.done
+    });
+    assert!(is_done && missed < 500, "{loaded} pages were loaded, and {missed} missed");
+}
+
+#[test]
+fn commits_do_not_refill_the_end_of_the_file() {
+    let db = fragmented(3_000, |_| 10_000, |n| n < 1_500 || (2_500..2_510).contains(&n));
+    assert!((0..100).any(|_| !db.reclaim(8).unwrap().done && db.writer.lock().plan.is_some()));
+    let (middle, mut writer) = (db.current().meta.mark / 2, db.writer.lock());
+    assert!(writer.freelist.take(20, 20).unwrap().start < middle);
+}

@@ -1,6 +1,6 @@
-//! Automatic defragmentation: when free space is worth reclaiming, and how fast.
+//! Automatic defragmentation: when free space is worth reclaiming.
 //!
-//! Each step is a commit on the disk that also syncs the WAL, so steps take at most a tenth of the time.
+//! Space that the next writes would allocate again is not, unless the quota is near. `budget` paces the steps.
 
 use std::time::Duration;
 
@@ -8,9 +8,6 @@ use crate::handles::Handles;
 
 /// The interval between checks for free space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A pause is this many times as long as the step before it.
-const PAUSE_FACTOR: u32 = 9;
-const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// The maximum time between two attempts while readers hold pages.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -28,6 +25,13 @@ const MAX_RESERVED_BYTES: u64 = 128 << 20;
 /// Space that is left for steady churn is reclaimed after all if no compaction follows for this long, and for two of
 /// its cycles.
 const MIN_CHURN_EXPIRY: Duration = Duration::from_secs(60);
+/// The cycle in which a member starts is incomplete, so it has seen two whole ones after this many compactions.
+const KNOWN_AFTER_COMPACTIONS: u32 = 3;
+/// Until then, it measures the writes for at least this long, and assumes that they continue for a long cycle.
+const MIN_MEASUREMENT: Duration = Duration::from_secs(2);
+const ASSUMED_CYCLE: Duration = Duration::from_secs(3600);
+/// The writes have ended if the database has not grown for this long.
+const QUIET_AFTER: Duration = Duration::from_secs(5);
 
 /// How much the database grows between compactions. A steady workload allocates that much again after each one.
 #[derive(Debug, Default)]
@@ -38,6 +42,8 @@ struct Churn {
     growth: [u64; 3],
     cycle_began: Duration,
     expires: Duration,
+    compactions: u32,
+    grew_at: Duration,
 }
 
 impl Churn {
@@ -47,15 +53,38 @@ impl Churn {
             return;
         };
         self.growth[0] += live.saturating_sub(before);
+        if live > before {
+            self.grew_at = now;
+        }
         if std::mem::replace(&mut self.compaction, compaction) != compaction {
             self.growth = [0, self.growth[0], self.growth[1]];
             self.expires = now + MIN_CHURN_EXPIRY.max(2 * (now - self.cycle_began));
             self.cycle_began = now;
+            self.compactions = self.compactions.saturating_add(1);
+        }
+    }
+
+    /// The bytes that writes will allocate before the next compaction.
+    fn expected(&self, now: Duration) -> u64 {
+        if self.live.is_none() || self.compactions >= KNOWN_AFTER_COMPACTIONS {
+            return self.expected_from_cycles(now);
+        }
+        self.expected_from_cycles(now).max(self.expected_from_rate(now))
+    }
+
+    fn expected_from_rate(&self, now: Duration) -> u64 {
+        let measured = now.saturating_sub(self.cycle_began);
+        if measured < MIN_MEASUREMENT {
+            u64::MAX
+        } else if now < self.grew_at + QUIET_AFTER {
+            self.growth[0].saturating_mul(ASSUMED_CYCLE.as_secs()) / measured.as_secs()
+        } else {
+            0
         }
     }
 
     /// One cycle alone may be a bulk load, so it takes two to be steady.
-    fn expected(&self, now: Duration) -> u64 {
+    fn expected_from_cycles(&self, now: Duration) -> u64 {
         let steady = self.growth[1].min(self.growth[2]);
         if now < self.expires {
             steady.saturating_sub(self.growth[0])
@@ -97,7 +126,6 @@ pub enum Step {
 #[derive(Debug)]
 struct Run {
     started: Duration,
-    step_started: Duration,
     trigger: Trigger,
     freed_bytes: u64,
     backoff: Duration,
@@ -137,13 +165,32 @@ impl AutoDefrag {
         self.churn.observe(now, finished_compaction, live_bytes);
     }
 
+    /// Call it before [`AutoDefrag::poll`]. It finishes a run early if writes need all the space that is still free.
+    #[doc(hidden)]
+    pub fn reconsider(&mut self, now: Duration, trigger: Trigger, size: u64) -> Option<Step> {
+        let is_futile = size.saturating_sub(self.churn.live?) < self.churn.expected(now);
+        let run = self
+            .run
+            .take_if(|run| is_futile && !run.trigger.is_near_quota && !trigger.is_near_quota)?;
+        self.due_at = now + POLL_INTERVAL;
+        Some(Step::Finished {
+            freed_bytes: run.freed_bytes,
+            took: now - run.started,
+        })
+    }
+
+    /// Call it after [`AutoDefrag::reclaimed`].
+    #[doc(hidden)]
+    pub fn pause_until(&mut self, end: Duration) {
+        self.due_at = self.due_at.max(end);
+    }
+
     pub fn poll(&mut self, now: Duration, trigger: Trigger, is_compacting: bool) -> Step {
         if now < self.due_at {
             return Step::Idle;
         }
         self.due_at = now + POLL_INTERVAL;
-        if let Some(run) = &mut self.run {
-            run.step_started = now;
+        if self.run.is_some() {
             return Step::Reclaim;
         }
         // A compaction in progress is about to free more.
@@ -152,7 +199,6 @@ impl AutoDefrag {
         }
         self.run = Some(Run {
             started: now,
-            step_started: now,
             trigger,
             freed_bytes: 0,
             backoff: POLL_INTERVAL,
@@ -187,7 +233,7 @@ impl AutoDefrag {
         run.freed_bytes += result.truncated;
         if !result.done {
             run.backoff = POLL_INTERVAL;
-            self.due_at = now + ((now - run.step_started) * PAUSE_FACTOR).max(MIN_PAUSE);
+            self.due_at = now;
             return Step::Idle;
         }
         if result.held {
@@ -265,12 +311,42 @@ mod tests {
             (&[100, 100], 100, true),
         ] {
             let (mut defrag, now) = after_cycles(cycles);
-            assert!(reclaims(&mut defrag, now, free, is_near_quota), "{cycles:?}");
+            assert!(reclaims(&mut defrag, now + MIN_MEASUREMENT, free, is_near_quota), "{cycles:?}");
         }
     }
 
     #[test]
-    fn steps_take_a_tenth_of_the_time_and_a_run_is_not_repeated() {
+    fn after_a_restart_space_is_kept_while_writes_would_use_it() {
+        for (cycles, written, is_kept) in
+            [(&[][..], MB, true), (&[0], MB, true), (&[0, 100], MB, true), (&[0], 4096, false)]
+        {
+            let (mut defrag, mut now) = after_cycles(cycles);
+            assert!(!reclaims(&mut defrag, now, 100, false), "the writes are unknown");
+            now += MIN_MEASUREMENT;
+            defrag.observe(now, defrag.churn.compaction, 50 * MB + written);
+            assert_eq!(reclaims(&mut defrag, now, 100, false), !is_kept);
+            assert!(!is_kept || reclaims(&mut defrag, now + QUIET_AFTER, 100, false));
+        }
+    }
+
+    #[test]
+    fn a_run_ends_when_writes_need_the_space_unless_the_quota_is_near() {
+        let (mut defrag, mut now) = after_cycles(&[0]);
+        let trigger = |is_near_quota| Trigger {
+            finished_compaction: Some(1),
+            is_near_quota,
+        };
+        now += MIN_MEASUREMENT;
+        assert!(reclaims(&mut defrag, now, 100, false));
+        assert_eq!(defrag.reconsider(now, trigger(false), 150 * MB), None);
+        defrag.observe(now, Some(1), 51 * MB);
+        assert_eq!(defrag.reconsider(now, trigger(true), 150 * MB), None);
+        assert!(defrag.reconsider(now, trigger(false), 150 * MB).is_some());
+        assert!(reclaims(&mut defrag, now + QUIET_AFTER, 99, false));
+    }
+
+    #[test]
+    fn steps_wait_for_their_pause_and_a_run_is_not_repeated() {
         let trigger = Trigger {
             finished_compaction: Some(7),
             is_near_quota: false,
@@ -287,6 +363,7 @@ mod tests {
         assert_eq!(defrag.poll(ms(1000), trigger, false), Step::Measure);
         assert_eq!(defrag.measured(100 * MB, 90 * MB), Step::Reclaim);
         assert_eq!(defrag.reclaimed(ms(1020), &result(false)), Step::Idle);
+        defrag.pause_until(ms(1200));
         assert_eq!(defrag.poll(ms(1199), trigger, false), Step::Idle);
         assert_eq!(defrag.poll(ms(1200), trigger, false), Step::Reclaim);
         let (freed_bytes, took) = (2 * MB, ms(220));

@@ -52,7 +52,7 @@ impl Recheck {
         }
     }
 
-    /// It waits for the disk, and may read the whole database.
+    /// It waits for the disk.
     pub fn step(&mut self, now: Duration, member: &Handles) -> Step {
         match self.next(now, member) {
             Ok(phase) => {

@@ -5,7 +5,7 @@
 //! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
 //! it. Only then are older segments unlocked.
 
-mod parts;
+pub(crate) mod parts;
 mod receive;
 mod send;
 

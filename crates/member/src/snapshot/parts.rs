@@ -30,15 +30,26 @@ fn free_in(free: &[Range<u64>], part: Range<u64>) -> impl Iterator<Item = Range<
     overlapping.map(move |run| run.start.max(part.start)..run.end.min(part.end))
 }
 
+/// The byte ranges of an image's parts, except those that lie within a free range.
+pub fn places(size: u64, free: &[Range<u64>]) -> Vec<Range<u64>> {
+    let all = (0..size)
+        .step_by(PART_BYTES as usize)
+        .map(|start| start..size.min(start + PART_BYTES));
+    all.filter(|part| free_in(free, part.clone()).next().as_ref() != Some(part))
+        .collect()
+}
+
+/// Encodes the part at this offset.
+///
+/// # Errors
+/// The compression failed.
+pub fn encode(offset: u64, bytes: &[u8]) -> io::Result<Bytes> {
+    Ok([&offset.to_le_bytes()[..], &zstd::bulk::compress(bytes, LEVEL)?].concat().into())
+}
+
 impl Parts {
     pub(super) fn new(image: ReadView, free: Vec<Range<u64>>) -> Parts {
-        let size = image.image_size();
-        let all = (0..size)
-            .step_by(PART_BYTES as usize)
-            .map(|start| start..size.min(start + PART_BYTES));
-        let parts = all
-            .filter(|part| free_in(&free, part.clone()).next().as_ref() != Some(part))
-            .collect();
+        let parts = places(image.image_size(), &free);
         Parts { image, free, parts }
     }
 
@@ -59,9 +70,7 @@ impl Parts {
         let mut bytes = vec![0; place(part.end)];
         self.image.read_image(part.start, &mut bytes).map_err(io::Error::other)?;
         free_in(&self.free, part.clone()).for_each(|run| bytes[place(run.start)..place(run.end)].fill(0));
-        Ok([&part.start.to_le_bytes()[..], &zstd::bulk::compress(&bytes, LEVEL)?]
-            .concat()
-            .into())
+        encode(part.start, &bytes)
     }
 }
 

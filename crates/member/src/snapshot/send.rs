@@ -65,6 +65,17 @@ impl Outgoing {
         conf_state.is_some_and(|state| state.voters.contains(&member.0) || state.learners.contains(&member.0))
     }
 
+    #[doc(hidden)]
+    pub fn view(&self) -> &ReadView {
+        &self.image
+    }
+
+    /// The `context` of the MsgSnap for an image with this digest.
+    #[doc(hidden)]
+    pub fn context(digest: backend::Digest) -> Bytes {
+        [DIGEST_PREFIX, &digest.0].concat().into()
+    }
+
     /// Verifies the whole image, and returns the `context` of its MsgSnap, by which the receiver verifies it again.
     ///
     /// # Errors
@@ -79,7 +90,7 @@ impl Outgoing {
     /// As [`Outgoing::verify`].
     pub fn verify_and_split(&self) -> Result<(Bytes, Parts), BackendError> {
         let (digest, free) = self.image.verify_and_find_free()?;
-        Ok(([DIGEST_PREFIX, &digest.0].concat().into(), Parts::new(self.image.clone(), free)))
+        Ok((Outgoing::context(digest), Parts::new(self.image.clone(), free)))
     }
 
     /// As [`ReadView::read_image`].

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use member::internal::budget::Urgency;
 use member::internal::recheck::{Recheck, Step};
 use member::repair::{Files, Quarantine};
 use telemetry::log::{self, field};
@@ -22,7 +23,7 @@ pub(super) async fn run(node: Arc<Node>, files: Files) {
     }
 }
 
-/// An attempt takes half of the time. It returns only if the member stops.
+/// It returns only if the member stops.
 async fn repeat(node: &Arc<Node>, mut recheck: Recheck) {
     let mut pause = POLL_INTERVAL;
     loop {
@@ -33,7 +34,7 @@ async fn repeat(node: &Arc<Node>, mut recheck: Recheck) {
         (recheck, pause) = (returned, POLL_INTERVAL);
         match step {
             Step::Idle => {}
-            Step::More => pause = started.elapsed(),
+            Step::More => pause = node.pause_after(started.elapsed(), Urgency::Routine),
             Step::Damaged(found) => node.quarantine(found),
             Step::Unproven(reason) => log::warn(
                 "failed to verify the database on the disk, so the quarantine continues",

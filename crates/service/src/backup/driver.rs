@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
@@ -118,6 +119,8 @@ impl Driver {
                 }
                 self.handle_input(input);
             }
+            let is_awaited = stopped.is_some() || !self.waiters.is_empty();
+            self.handle.pinned.is_awaited.store(is_awaited, Ordering::Relaxed);
             let effects = self.uploader.step(self.handle.started.elapsed(), &mut self.entries);
             wait = if effects.is_empty() { STEP_INTERVAL } else { Duration::ZERO };
             for effect in effects {
@@ -170,7 +173,7 @@ impl Driver {
     }
 }
 
-fn execute(request: &Request, node: &Node, target: &Target, pinned: &Pinned) -> io::Result<Response> {
+fn execute(request: &Request, node: &Arc<Node>, target: &Target, pinned: &Pinned) -> io::Result<Response> {
     let done = match request {
         Request::Target(request) => return request.execute(target),
         Request::Pin => return pinned.pin(node).map(Response::Pinned),

@@ -8,16 +8,19 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use backend::{Bucket, ReadView, RevisionKey, schema};
 use backup::uploader::Position;
 use backup::{Target, snapshot};
+use member::internal::budget::Urgency;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::hold::has_room;
-use crate::node::Node;
+use crate::node::{DatabaseCopy, Node};
 use crate::queues::CommitCommand;
 
 /// The size of one read from the database.
@@ -26,11 +29,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 const HEADROOM_DIVISOR: u64 = 4;
 /// An upload without progress for this long loses its view, which would block defragmentation.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The spool file is synced in steps, so that its dirty pages do not delay the WAL's fsync.
-const SYNC_BYTES: u64 = 16 << 20;
 
 enum Source {
-    View(ReadView),
+    View(Arc<DatabaseCopy>),
     Spool(File),
     Abandoned(String),
 }
@@ -45,23 +46,34 @@ struct Image {
 
 /// The snapshot in progress.
 #[derive(Default)]
-pub struct Pinned(Mutex<Option<Image>>);
+pub struct Pinned {
+    image: Mutex<Option<Image>>,
+    /// A caller or a shutdown waits for this snapshot, or for the next.
+    pub is_awaited: AtomicBool,
+}
 
 impl Pinned {
-    pub fn pin(&self, node: &Node) -> io::Result<Position> {
+    fn hurry_for_callers(&self, copy: &DatabaseCopy) {
+        if self.is_awaited.load(Ordering::Relaxed) {
+            copy.hurry();
+        }
+    }
+
+    pub fn pin(&self, node: &Arc<Node>) -> io::Result<Position> {
         let (done, committed) = oneshot::channel();
         let stopped = || io::Error::other("the member is stopping");
         node.committer().send(CommitCommand::Commit(done)).map_err(|_| stopped())?;
         committed.blocking_recv().map_err(|_| stopped())?;
         let view = node.backend().view().committed();
-        node.verify_copy(|| view.verify())
-            .map_err(|status| io::Error::other(status.message))?;
+        let copy = DatabaseCopy::new(node, &view, Urgency::Routine);
+        self.hurry_for_callers(&copy);
+        copy.prepare_blocking().map_err(|status| io::Error::other(status.message))?;
         let (index, _) = view.applied().ok_or_else(|| io::Error::other("the database is empty"))?;
         let revision = revision(&view).map_err(io::Error::other)?;
         let database_size = node.backend().size();
-        *self.0.lock() = Some(Image {
+        *self.image.lock() = Some(Image {
             size: view.image_size(),
-            source: Source::View(view),
+            source: Source::View(copy),
             uploaded: 0,
             progressed: Instant::now(),
             max_database_size: database_size + node.quota().bytes().saturating_sub(database_size) / HEADROOM_DIVISOR,
@@ -71,11 +83,11 @@ impl Pinned {
     }
 
     pub fn release(&self) {
-        *self.0.lock() = None;
+        *self.image.lock() = None;
     }
 
     pub fn upload(&self, target: &Target, path: &str) -> io::Result<()> {
-        let size = self.0.lock().as_ref().map_or(0, |image| image.size);
+        let size = self.image.lock().as_ref().map_or(0, |image| image.size);
         let mut writer = snapshot::Writer::new(target.create_object(path, size)?);
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Some(len) = self.read(&mut buffer)? {
@@ -86,12 +98,15 @@ impl Pinned {
     }
 
     fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        let mut image = self.0.lock();
+        let mut image = self.image.lock();
         let image = image.as_mut().ok_or_else(|| io::Error::other("no view is pinned"))?;
         let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK_BYTES as u64) as usize];
         match &image.source {
             _ if chunk.is_empty() => return Ok(None),
-            Source::View(view) => view.read_image(image.uploaded, chunk).map_err(io::Error::other)?,
+            Source::View(copy) => {
+                self.hurry_for_callers(copy);
+                copy.read_blocking(image.uploaded, chunk)?;
+            }
             Source::Spool(file) => file.read_exact_at(chunk, image.uploaded)?,
             Source::Abandoned(reason) => return Err(io::Error::other(reason.clone())),
         }
@@ -103,35 +118,35 @@ impl Pinned {
     pub fn should_spool(&self, database_size: u64) -> bool {
         let is_costly =
             |image: &Image| database_size > image.max_database_size || image.progressed.elapsed() > STALL_TIMEOUT;
-        let image = self.0.try_lock();
+        let image = self.image.try_lock();
         let image = image.as_ref().and_then(|image| image.as_ref());
         image.is_some_and(|image| matches!(image.source, Source::View(_)) && is_costly(image))
     }
 
     /// Releases the view. Without room for the rest of the image, the snapshot fails and is retried later.
     pub fn spool(&self, directory: &Path) {
-        if let Some(image) = self.0.lock().as_mut()
-            && let Source::View(view) = &image.source
+        if let Some(image) = self.image.lock().as_mut()
+            && let Source::View(copy) = &image.source
         {
             let abandon = |error| format!("the target is too slow, and the snapshot cannot be spooled: {error}");
-            let file = spool(view, image.uploaded, image.size, directory).map_err(abandon);
+            let file = spool(copy, image.uploaded, image.size, directory).map_err(abandon);
             image.source = file.map_or_else(Source::Abandoned, Source::Spool);
         }
     }
 }
 
-fn spool(view: &ReadView, from: u64, size: u64, directory: &Path) -> io::Result<File> {
+fn spool(copy: &DatabaseCopy, from: u64, size: u64, directory: &Path) -> io::Result<File> {
     if !has_room(directory, size - from) {
         return Err(io::Error::other("it would leave less than a quarter of the data disk free"));
     }
+    // The database grows until the view is released.
+    copy.hurry();
     let (file, mut buffer) = (tempfile::tempfile_in(directory)?, vec![0; CHUNK_BYTES]);
     for at in (from..size).step_by(CHUNK_BYTES) {
         let chunk = &mut buffer[..(size - at).min(CHUNK_BYTES as u64) as usize];
-        view.read_image(at, chunk).map_err(io::Error::other)?;
-        file.write_all_at(chunk, at)?;
-        if (at - from + CHUNK_BYTES as u64).is_multiple_of(SYNC_BYTES) {
-            file.sync_data()?;
-        }
+        copy.read_blocking(at, chunk)?;
+        // Many dirty pages would delay the WAL's fsync.
+        copy.charge(|| file.write_all_at(chunk, at).and_then(|()| file.sync_data()))?;
     }
     Ok(file)
 }

@@ -8,11 +8,13 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::{Code, MemberId, Status};
 use aws_lc_rs::digest::{Context, SHA256};
-use backend::ReadView;
+use backend::BackendError;
+use backend::internal::VerifiedImage;
 use bytes::Bytes;
 use compat::sizes;
 use http2::Encoded;
 use member::apply::Response;
+use member::internal::budget::Urgency;
 use member::propose::Body;
 use prost::Message;
 use telemetry::log::{self, field};
@@ -21,7 +23,7 @@ use super::decode;
 use super::kv::unexpected_response;
 use super::streams::{Requests, Responses};
 use crate::auth::Caller;
-use crate::node::{Node, storage_version};
+use crate::node::{DatabaseCopy, Node, storage_version};
 
 fn unknown_error(error: impl std::fmt::Display) -> Status {
     Status::new(Code::Unknown, error.to_string())
@@ -140,7 +142,7 @@ const EARLY_COMMIT_WARNING: &str = "this snapshot may lack acknowledged writes, 
     and EarlyCommit is on; to keep them, recover from the data directories with etcdutl recover";
 
 /// Handles Snapshot: streams the database file, then its SHA-256. Chunks are read as the client accepts them, so a slow
-/// client holds no thread and no buffer. Its read view does keep pages from being reused.
+/// client holds no thread, and one slice of the file. Its read view does keep pages from being reused.
 pub async fn snapshot(
     node: Arc<Node>,
     caller: Caller,
@@ -157,24 +159,24 @@ pub async fn snapshot(
     let started = Instant::now();
     let mut reader = SnapshotReader::new(&node);
     reader.may_lack_writes = may_lack_writes;
-    let (task_node, view) = (node.clone(), reader.view.clone());
-    let verify = move || task_node.verify_copy(|| view.verify());
-    node.pools().scans.run(caller.client(), verify).await??;
+    let copy = DatabaseCopy::new(&node, &node.backend().view(), Urgency::Hurried);
+    copy.prepare(caller.client()).await?;
     let fields = [
-        field("total-bytes", reader.view.image_size()),
-        field("size", sizes::text(reader.view.image_size())),
+        field("total-bytes", copy.size()),
+        field("size", sizes::text(copy.size())),
         field("storage-version", reader.version.clone()),
     ];
     log::info("sending database snapshot to client", &fields);
     while !reader.is_done {
         responses.ready().await?;
-        let next = move || {
-            let chunks: Result<Vec<_>, _> = (0..CHUNKS_PER_TASK).map_while(|_| reader.next().transpose()).collect();
-            (reader, chunks)
+        let next = move |image: &mut VerifiedImage| {
+            let chunks: Result<Vec<_>, _> =
+                (0..CHUNKS_PER_TASK).map_while(|_| reader.next(image).transpose()).collect();
+            Ok((reader, chunks?))
         };
         let chunks;
-        (reader, chunks) = node.pools().reads.run(caller.client(), next).await?;
-        for chunk in chunks? {
+        (reader, chunks) = copy.run(caller.client(), next).await?;
+        for chunk in chunks {
             responses.send(chunk).await?;
         }
     }
@@ -189,7 +191,6 @@ pub async fn snapshot(
 
 /// Reads one view of the database file as a sequence of `SnapshotResponse` messages.
 struct SnapshotReader {
-    view: ReadView,
     version: String,
     offset: u64,
     hash: Context,
@@ -200,7 +201,6 @@ struct SnapshotReader {
 impl SnapshotReader {
     fn new(node: &Node) -> SnapshotReader {
         SnapshotReader {
-            view: node.backend().view(),
             version: storage_version(node),
             offset: 0,
             hash: Context::new(&SHA256),
@@ -210,11 +210,11 @@ impl SnapshotReader {
     }
 
     /// The next message. The last one holds the SHA-256 of all preceding data.
-    fn next(&mut self) -> Result<Option<Encoded>, Status> {
+    fn next(&mut self, image: &mut VerifiedImage) -> Result<Option<Encoded>, BackendError> {
         if self.is_done {
             return Ok(None);
         }
-        let remaining = self.view.image_size() - self.offset;
+        let remaining = image.size() - self.offset;
         let blob = if remaining == 0 {
             self.is_done = true;
             self.hash.clone().finish().as_ref().to_vec()
@@ -224,14 +224,14 @@ impl SnapshotReader {
                 usize::try_from(remaining)
                     .map_or(SNAPSHOT_CHUNK_BYTES, |remaining| remaining.min(SNAPSHOT_CHUNK_BYTES))
             ];
-            self.view.read_image(self.offset, &mut chunk).map_err(unknown_error)?;
+            image.read(self.offset, &mut chunk)?;
             self.hash.update(&chunk);
             self.offset += chunk.len() as u64;
             chunk
         };
         let response = pb::SnapshotResponse {
             header: None,
-            remaining_bytes: self.view.image_size() - self.offset,
+            remaining_bytes: image.size() - self.offset,
             blob: Bytes::from(blob),
             version: self.version.clone(),
         };

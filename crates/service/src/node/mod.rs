@@ -9,6 +9,7 @@ mod callers;
 mod cold;
 mod committer;
 mod condition;
+mod copies;
 mod diagnostics;
 mod leadership;
 mod learners;
@@ -50,6 +51,7 @@ use crate::queues::{Combiner, LogCommand, Pools, Queues, RaftCommand};
 use crate::tracing::Tracer;
 
 pub(crate) use self::audit::AuditedCall;
+pub(crate) use self::copies::DatabaseCopy;
 use committer::Committer;
 use diagnostics::Diagnostics;
 use leadership::Leadership;

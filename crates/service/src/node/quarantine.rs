@@ -211,13 +211,4 @@ impl Node {
         };
         self.read_short(client, check).await?.map_err(|error| self.read_error(error))
     }
-
-    /// Runs `verify` on a copy of the database that is about to leave this member. It blocks for a whole scan.
-    pub(crate) fn verify_copy<T>(
-        &self,
-        verify: impl FnOnce() -> Result<T, backend::BackendError>,
-    ) -> Result<T, Status> {
-        self.check_trusted()?;
-        verify().map_err(|error| self.read_error(error.into()))
-    }
 }

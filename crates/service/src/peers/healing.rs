@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::{MemberId, Status};
+use backend::internal::VerifiedImage;
 use bytes::Bytes;
 use config::Config;
 use config::internal::Feature;
@@ -14,6 +15,7 @@ use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Member, id};
+use member::internal::budget::Urgency;
 use member::internal::lifecycle::{self, token_hash};
 use member::join::{Admissions, Admit};
 use member::repair::Files;
@@ -24,7 +26,7 @@ use telemetry::log::{self, field};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::endpoints::{members_json, read_body};
-use crate::node::Node;
+use crate::node::{DatabaseCopy, Node};
 use crate::peer_client::CLUSTER_ID;
 use crate::peer_client::healing::{
     APPLICANT, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, Offer, PROMOTE_PATH, REPAIR_PATH,
@@ -45,7 +47,7 @@ struct Loan {
     token: u64,
     /// Of the secret that the member has proven to be its own.
     secret_hash: HeaderValue,
-    image: Arc<Outgoing>,
+    image: Arc<DatabaseCopy>,
     read_at: Instant,
     _only_one: OwnedSemaphorePermit,
 }
@@ -205,16 +207,17 @@ impl Healing {
             .member(receiver)
             .ok_or_else(|| format!("{receiver} is not a member"))?;
         self.node.commit().await.map_err(text)?;
-        let image = Arc::new(Outgoing::take(self.node.backend()).map_err(|error| error.to_string())?);
-        let (node, verified) = (self.node.clone(), image.clone());
-        let verify = move || node.verify_copy(|| verified.verify());
-        let context = self.node.pools().scans.run(Client::Itself, verify).await.flatten().map_err(text)?;
+        let node = self.node.clone();
+        let taken = self.node.pools().reads.run(Client::Itself, move || Outgoing::take(node.backend()));
+        let outgoing = taken.await.map_err(text)?.map_err(|error| error.to_string())?;
+        let image = DatabaseCopy::new(&self.node, outgoing.view(), Urgency::Hurried);
+        let context = Outgoing::context(image.prepare(Client::Itself).await.map_err(text)?);
         let mut offer = Offer {
             token: self.node.ids().next(),
-            size: image.image_size(),
+            size: image.size(),
             ..Offer::default()
         };
-        (offer.message.snapshot, offer.message.context) = (Some(image.snapshot().clone()), Some(context));
+        (offer.message.snapshot, offer.message.context) = (Some(outgoing.snapshot().clone()), Some(context));
         let fields = [field("remote-peer-id", receiver.to_string()), field("bytes", offer.size)];
         log::info("sending a copy of the database to a damaged member", &fields);
         let (token, read_at) = (offer.token, Instant::now());
@@ -245,18 +248,17 @@ impl Healing {
             let mut current = self.loan.lock();
             let loan = current.as_mut().filter(is_own).ok_or("the copy was released")?;
             loan.read_at = Instant::now();
-            if offset >= loan.image.image_size() {
+            if offset >= loan.image.size() {
                 *current = None;
                 return Ok(Bytes::new());
             }
             loan.image.clone()
         };
-        let read = move || {
-            let mut part = vec![0; length.min(image.image_size() - offset) as usize];
-            image.read_image(offset, &mut part).map(|()| part.into())
+        let read = move |image: &mut VerifiedImage| {
+            let mut part = vec![0; length.min(image.size() - offset) as usize];
+            image.read(offset, &mut part).map(|()| part.into())
         };
-        let part = self.node.pools().reads.run(Client::Itself, read).await.map_err(text)?;
-        part.map_err(|error| error.to_string())
+        image.run(Client::Itself, read).await.map_err(text)
     }
 
     /// Returns the membership, once that has an unstarted member at the applicant's URLs.

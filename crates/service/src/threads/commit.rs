@@ -3,19 +3,20 @@
 //!
 //! A failed write or sync exits the process, and is never retried.
 
-use std::io::ErrorKind;
+mod helpers;
+mod send;
+
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use api::MemberId;
 use api::pb::raftpb::Message;
-use backend::BackendError;
-use bytes::Bytes;
+use backend::internal::RewritePolicy;
 use compat::sizes;
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, after, never, select};
+use member::internal::budget::Urgency;
 use member::maintenance::commits::CommitPacer;
 use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
 use member::replicate::Input;
@@ -23,6 +24,7 @@ use member::snapshot::{DiskSnapshot, Outgoing};
 use telemetry::log::{self, Field, display, field};
 use tokio::sync::oneshot;
 
+use self::helpers::Helpers;
 use super::timing::{CommitTimes, SnapshotTimes};
 use super::{Settings, fatal};
 use crate::node::Node;
@@ -43,13 +45,17 @@ pub(super) struct CommitThread {
 }
 
 /// The pages that one defragmentation step moves between two commits.
-const RECLAIM_PAGES: usize = 512;
+const RECLAIM_PAGES: usize = 256;
 
 /// A defragmentation waits this long for read views that pin pages, from when they first stop it.
 const READER_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The size of the chunks in which a snapshot is passed to the transport, which buffers a few of them.
-const SNAPSHOT_CHUNK_BYTES: usize = 128 << 10;
+/// What the running thread waits for.
+pub(super) struct Inbox<'c> {
+    commands: &'c Receiver<CommitCommand>,
+    interval_ends: Instant,
+    helpers: Helpers,
+}
 
 /// Log fields for the size of the database file, and the part of it that is in use.
 pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
@@ -64,45 +70,85 @@ pub(super) fn db_sizes(node: &Node) -> [Field<'static>; 4] {
 
 impl CommitThread {
     pub(super) fn run(mut self, commands: &Receiver<CommitCommand>) {
-        let mut next = Instant::now() + self.settings.batch_interval;
-        loop {
-            let until_defrag = self
-                .auto_defrag
-                .as_ref()
-                .map(|defrag| defrag.due_at().saturating_sub(self.node.now()));
-            let timeout = next.saturating_duration_since(Instant::now());
-            match commands.recv_timeout(timeout.min(until_defrag.unwrap_or(timeout))) {
-                Ok(command) => {
-                    if self.execute(command).is_break() {
-                        return;
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) if Instant::now() >= next => {
-                    if self
-                        .pacer
-                        .as_mut()
-                        .is_none_or(|pacer| pacer.is_due(self.node.now(), self.node.state()))
-                    {
-                        self.commit();
-                    }
-                    if self.node.backend().pending_ops() == 0 {
-                        self.node.committer().monitor(0, || self.committer.continue_checksum_rewrite());
-                    }
-                }
-                // Woken for the automatic defragmentation below.
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+        let mut inbox = Inbox {
+            commands,
+            interval_ends: Instant::now() + self.settings.batch_interval,
+            helpers: Helpers::start(&self.node),
+        };
+        while self.turn(&mut inbox).is_continue() {}
+    }
+
+    fn turn(&mut self, inbox: &mut Inbox<'_>) -> ControlFlow<()> {
+        let defrag_due = match &self.auto_defrag {
+            Some(defrag) => after(defrag.due_at().saturating_sub(self.node.now())),
+            None => never(),
+        };
+        self.serve(inbox, &defrag_due)?;
+        self.defragment_if_due(inbox)?;
+        while !self.defrag_callers.is_empty() {
+            self.node.metrics().disk_defrag_inflight.set(1);
+            let callers = std::mem::take(&mut self.defrag_callers);
+            let flow = self.defragment(inbox);
+            self.node.metrics().disk_defrag_inflight.set(0);
+            flow?;
+            for caller in callers {
+                let _ = caller.send(());
             }
-            while !self.defrag_callers.is_empty() {
-                if self.defragment(commands).is_break() {
-                    return;
-                }
-            }
-            if Instant::now() >= next {
-                next = Instant::now() + self.settings.batch_interval;
-            }
-            self.defragment_if_due();
         }
+        ControlFlow::Continue(())
+    }
+
+    /// Waits for a command, the end of the batch interval, or `event`. Returns whether it was the event.
+    fn serve<T>(&mut self, inbox: &mut Inbox<'_>, event: &Receiver<T>) -> ControlFlow<(), bool> {
+        let (command, has_happened) = select! {
+            recv(inbox.commands) -> command => (Some(command), false),
+            recv(event) -> _ => (None, true),
+            default(inbox.interval_ends.saturating_duration_since(Instant::now())) => (None, false),
+        };
+        match command {
+            Some(Ok(command)) => self.execute(command)?,
+            Some(Err(_)) => return ControlFlow::Break(()),
+            None if Instant::now() >= inbox.interval_ends => self.end_interval(),
+            None => return ControlFlow::Continue(has_happened),
+        }
+        if Instant::now() >= inbox.interval_ends {
+            inbox.interval_ends = Instant::now() + self.settings.batch_interval;
+        }
+        ControlFlow::Continue(has_happened)
+    }
+
+    fn end_interval(&mut self) {
+        if self
+            .pacer
+            .as_mut()
+            .is_none_or(|pacer| pacer.is_due(self.node.now(), self.node.state()))
+        {
+            self.commit();
+        }
+        if self.node.backend().pending_ops() == 0 {
+            self.node.committer().monitor(0, || self.committer.continue_checksum_rewrite());
+        }
+    }
+
+    /// Commits and executes commands until `event`, and then those that are still waiting.
+    fn serve_until<T>(&mut self, inbox: &mut Inbox<'_>, event: &Receiver<T>) -> ControlFlow<()> {
+        while !self.serve(inbox, event)? {}
+        inbox
+            .commands
+            .try_iter()
+            .take(inbox.commands.len())
+            .try_for_each(|command| self.execute(command))
+    }
+
+    /// Keeps committing while another thread reads the pages for the next step of a defragmentation.
+    pub(super) fn load_next_step(
+        &mut self,
+        inbox: &mut Inbox<'_>,
+        max_pages: usize,
+        urgency: Urgency,
+    ) -> ControlFlow<()> {
+        let loaded = inbox.helpers.load(self.committer.reclaim_reads(max_pages), urgency);
+        self.serve_until(inbox, &loaded)
     }
 
     /// Breaks once the database is closed.
@@ -133,52 +179,10 @@ impl CommitThread {
 
     /// Commits, and streams that state to a lagging member. A separate thread does the streaming, so that commits
     /// continue.
-    fn send_snapshot(&mut self, mut message: Message) {
+    fn send_snapshot(&mut self, message: Message) {
         self.commit();
-        let to = MemberId(message.to.unwrap_or(0));
         let (node, taken) = (self.node.clone(), Outgoing::take(self.node.backend()));
-        spawn("send-snapshot", move || {
-            let prepare = || {
-                let outgoing = taken.map_err(|error| error.to_string())?;
-                // Raft drops a snapshot whose membership lacks the receiver. It was removed, or its addition is not
-                // applied here yet.
-                if !outgoing.is_for(to) {
-                    return Err("the receiver is not in the membership of the snapshot".to_owned());
-                }
-                node.raft().send(RaftCommand::Input(Input::SnapshotTaken(outgoing.image_size())));
-                let verified = node.verify_copy(|| outgoing.verify_and_split()).map_err(|status| status.message)?;
-                let transport = node.transport().ok_or("the peer transport has not started yet")?;
-                Ok((outgoing, verified, transport))
-            };
-            let (outgoing, (context, parts), transport) = match prepare() {
-                Ok(prepared) => prepared,
-                Err(reason) => {
-                    let fields = [field("remote-peer-id", to.to_string()), field("error", reason)];
-                    log::warn("failed to send database snapshot", &fields);
-                    if node.condition().is_quarantined() {
-                        let message = "this leader is quarantined; a lagging voter gets its entries from the WAL, if that has them";
-                        log::info(message, &fields[..1]);
-                    }
-                    return node.raft().send(RaftCommand::Input(Input::SnapshotSent(to, false)));
-                }
-            };
-            (message.snapshot, message.context) = (Some(outgoing.snapshot().clone()), Some(context));
-            let (writer, image) = peer::image(outgoing.image_size());
-            transport.send_snapshot(message, image.with_parts(parts.count(), move |number| parts.read(number)));
-            let written = outgoing.write_image(&mut |bytes| {
-                let mut chunks = bytes.chunks(SNAPSHOT_CHUNK_BYTES);
-                chunks.try_for_each(|chunk| writer.blocking_write(Bytes::copy_from_slice(chunk)))
-            });
-            // The transport detects the truncated stream, and reports the failure to Raft.
-            match written {
-                // The transport has failed, which it logs, or sends the parts instead.
-                Err(BackendError::Image(error)) if error.kind() == ErrorKind::BrokenPipe => {}
-                Err(error) => {
-                    log::warn("sending a database snapshot was interrupted", &[field("error", error.to_string())])
-                }
-                Ok(()) => {}
-            }
-        });
+        spawn("send-snapshot", move || send::run(&node, message, taken));
     }
 
     pub(super) fn commit(&mut self) {
@@ -187,6 +191,10 @@ impl CommitThread {
         {
             return;
         }
+        self.committer.set_rewrite_policy(RewritePolicy {
+            has_copier: true,
+            is_compacting: self.node.is_compacting(),
+        });
         let mut times = CommitTimes::begin();
         let commit = || self.committer.commit_with_observer(&mut |stage| times.enter(Some(stage)));
         if let Err(error) = self.node.write_database(self.node.backend().pending_bytes(), commit) {
@@ -201,8 +209,7 @@ impl CommitThread {
 
     /// A large database takes minutes, and the applier may be waiting for the response to a command. So this executes
     /// commands between its steps.
-    fn defragment(&mut self, commands: &Receiver<CommitCommand>) -> ControlFlow<()> {
-        let callers = std::mem::take(&mut self.defrag_callers);
+    fn defragment(&mut self, inbox: &mut Inbox<'_>) -> ControlFlow<()> {
         let started = Instant::now();
         let backend = self.node.backend();
         let (before, used_before) = (backend.size(), backend.size_in_use());
@@ -210,20 +217,23 @@ impl CommitThread {
             "defragmenting",
             &[&[display("path", &self.database.display())], &db_sizes(&self.node)[..]].concat(),
         );
-        self.node.metrics().disk_defrag_inflight.set(1);
         world::fail::point("defragBeforeCopy");
         // Pages are free only once their deletion is committed.
         self.commit();
-        let mut pause = Duration::from_millis(5);
+        let mut backoff = Duration::from_millis(5);
         let mut held_since = None;
         let was_held = loop {
-            match self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES)) {
+            self.load_next_step(inbox, RECLAIM_PAGES, Urgency::Hurried)?;
+            let step_started = Instant::now();
+            let result = self.node.write_database(0, || self.committer.reclaim(RECLAIM_PAGES));
+            let mut pause = self.node.pause_after(step_started.elapsed(), Urgency::Hurried);
+            match result {
                 // Most read views close quickly, so a short wait reclaims their pages in this run.
                 Ok(step)
                     if step.held && held_since.get_or_insert_with(Instant::now).elapsed() < READER_WAIT_TIMEOUT =>
                 {
-                    std::thread::sleep(pause);
-                    pause *= 2;
+                    pause = pause.max(backoff);
+                    backoff *= 2;
                 }
                 Ok(step) if step.held && self.has_much_unused_space() => {
                     let message =
@@ -235,23 +245,13 @@ impl CommitThread {
                 Ok(_) => {}
                 Err(error) => fatal("failed to defragment the database", &error),
             }
-            // Writes continue during a defragmentation, and must not accumulate in memory.
-            if self.node.backend().pending_ops() > 0 {
-                self.commit();
-            }
-            for command in commands.try_iter().take(commands.len()) {
-                if self.execute(command).is_break() {
-                    self.node.metrics().disk_defrag_inflight.set(0);
-                    return ControlFlow::Break(());
-                }
-            }
+            self.serve_until(inbox, &after(pause))?;
         };
         self.node.committer().was_defrag_held.store(was_held, Ordering::Relaxed);
         self.committer.reserve(0);
         if let Some(defrag) = &mut self.auto_defrag {
             defrag.release_reserve();
         }
-        self.node.metrics().disk_defrag_inflight.set(0);
         self.node
             .metrics()
             .disk_backend_defrag_duration_seconds
@@ -271,9 +271,6 @@ impl CommitThread {
                 field("took", started.elapsed()),
             ],
         );
-        for caller in callers {
-            let _ = caller.send(());
-        }
         ControlFlow::Continue(())
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
+use member::internal::budget::Urgency;
 use member::maintenance::scrub::{Progress, Scrub};
 use telemetry::log::{self, field};
 
@@ -13,13 +14,11 @@ use crate::queues::spawn;
 
 /// With a step of 1 MB, the scrubber reads at most 20 MB/s.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
-/// On a slow or busy host, it pauses this many times as long as a step took.
-const PAUSE_FACTOR: u32 = 9;
 const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
 /// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the
-/// database, one pass begins at once, even without an interval, and takes half of the time: it also fills the page
-/// cache. The thread exits when the sender is dropped.
+/// database, one pass begins at once, even without an interval, and takes up to half of the time: it also fills the
+/// page cache. The thread exits when the sender is dropped.
 pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Duration>) -> Option<Sender<()>> {
     let mut first_pass = node.backend().is_unscanned().then(Instant::now);
     let mut pause = first_pass.map(|_| Duration::ZERO).or(interval)?;
@@ -41,7 +40,10 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
             match progress {
                 Progress::More => {
                     let step = started.elapsed();
-                    pause = first_pass.map_or(MIN_PAUSE.max(PAUSE_FACTOR * step), |_| step);
+                    pause = match first_pass {
+                        Some(_) => node.pause_after(step, Urgency::Routine).max(step),
+                        None => node.pause_after(step, Urgency::Deferrable).max(MIN_PAUSE),
+                    };
                     continue;
                 }
                 Progress::Clean => {

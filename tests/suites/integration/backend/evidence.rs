@@ -92,7 +92,7 @@ fn only_an_undisturbed_check_of_the_device_disproves_damage() {
     let disk = filled();
     let (backend, mut committer) = open(&disk);
     flip(&disk, 3, CONTENT);
-    assert!(begin_check(&backend, &disk).is_err());
+    assert!(begin_check(&backend, &disk).and_then(finish).is_err());
     let old_view = backend.view();
     let mut batch = Batch::new();
     batch.delete_revisions(vec![at(3)]);
@@ -142,6 +142,12 @@ fn the_outline_of_a_corrupt_header_survives_rewrites_and_restarts() {
     (41..60_000).for_each(|revision| batch.put_revision(at(revision), "v".into()));
     backend.append(batch);
     committer.commit().unwrap();
+    let mut batch = Batch::new();
+    batch.delete_revisions((100..60_000).map(at).collect());
+    backend.append(batch);
+    committer.commit().unwrap();
+    (0..3).for_each(|_| committer.continue_checksum_rewrite());
+    assert!(disk.read_file(Path::new(SUMS)).unwrap().len() < 1 << 20);
     drop((backend, committer));
     for read_only in [true, false, false] {
         let (backend, mut outlines) = (open_unread(&disk, read_only), Vec::new());

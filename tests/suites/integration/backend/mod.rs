@@ -4,5 +4,6 @@ mod checksums;
 mod evidence;
 mod failed_sync;
 mod fixtures;
+mod images;
 mod model;
 mod outlines;

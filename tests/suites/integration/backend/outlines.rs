@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
+use backend::internal::RewritePolicy;
 use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey};
 use prost::Message;
 use world::sim::{EIO, Fault, SimDisk};
@@ -160,17 +161,44 @@ impl Opened {
     }
 }
 
-/// Grows a file until a rewrite of more than 10 MB has begun. Returns the next round.
+/// Grows a file to 6 MB, and compacts most of it, which begins a rewrite. Returns the next round.
 fn begin_long_rewrite(disk: &SimDisk) -> (Opened, i64) {
+    let opened = compacted(disk, RewritePolicy::default());
+    assert!(file_len(disk, TEMPORARY) > 0, "no rewrite has outlasted its commit");
+    (opened, 17)
+}
+
+fn compacted(disk: &SimDisk, policy: RewritePolicy) -> Opened {
     let mut opened = open_with(disk, 0, long_outline).unwrap();
-    for round in 1..200 {
-        let was_rewriting = file_len(disk, TEMPORARY) > 0;
+    opened.committer.set_rewrite_policy(policy);
+    (1..17).for_each(|round| opened.grow(round).unwrap());
+    assert!(file_len(disk, SUMS) > 1600 * 4080, "a file that is mostly live was rewritten");
+    let mut batch = Batch::new();
+    batch.delete_revisions((200..1350).map(at).collect());
+    opened.backend.append(batch);
+    opened.committer.commit().unwrap();
+    opened
+}
+
+#[test]
+fn a_rewrite_waits_for_the_compaction_and_leaves_the_copying_to_another_thread() {
+    let disk = SimDisk::new();
+    let policy = |is_compacting| RewritePolicy {
+        has_copier: true,
+        is_compacting,
+    };
+    let mut opened = compacted(&disk, policy(true));
+    assert!(!opened.backend.copy_checksums());
+    opened.committer.set_rewrite_policy(policy(false));
+    opened.grow(17).unwrap();
+    assert_eq!(file_len(&disk, TEMPORARY), 0);
+    let (old_len, mut round) = (file_len(&disk, SUMS), 18);
+    while opened.backend.copy_checksums() {
         opened.grow(round).unwrap();
-        if !was_rewriting && file_len(disk, TEMPORARY) > 0 && file_len(disk, SUMS) > 10 << 20 {
-            return (opened, round + 1);
-        }
+        round += 1;
     }
-    panic!("no rewrite has outlasted its commit");
+    assert!(file_len(&disk, TEMPORARY) == 0 && file_len(&disk, SUMS) < old_len);
+    assert!(equals_a_scan_with(&disk.crash_losing_all(), long_outline));
 }
 
 #[test]
@@ -179,7 +207,7 @@ fn each_commit_copies_only_a_part_of_a_long_file() {
     let (mut opened, first) = begin_long_rewrite(&disk);
     let (mut round, mut copied, mut old_len) = (first, 0, 0);
     while file_len(&disk, TEMPORARY) > 0 {
-        assert!(file_len(&disk, TEMPORARY) - copied < 7 << 20);
+        assert!(file_len(&disk, TEMPORARY) - copied < 3 << 20);
         (copied, old_len) = (file_len(&disk, TEMPORARY), file_len(&disk, SUMS));
         opened.grow(round).unwrap();
         opened.committer.reclaim(16).unwrap();

@@ -90,14 +90,20 @@ impl Incarnation {
             return self.step(Input::SnapshotSent(to, false), out);
         };
         message.snapshot = Some(outgoing.snapshot().clone());
-        // Without the digest, as from etcd, an injected bug reaches the checks that it is meant for.
-        message.context = self.injected.is_none().then(|| outgoing.verify()).transpose().map_err(stop)?;
-        let mut bytes = Vec::new();
-        let mut keep = |chunk: &[u8]| {
-            bytes.extend_from_slice(chunk);
-            Ok(())
-        };
-        outgoing.write_image(&mut keep).map_err(stop)?;
+        let mut bytes = vec![0; outgoing.image_size() as usize];
+        if self.injected.is_none() {
+            let mut image = backend::internal::VerifiedImage::new(outgoing.view()).map_err(stop)?;
+            message.context = loop {
+                if let Some(digest) = image.prepare(0).map_err(stop)? {
+                    break Some(Outgoing::context(digest));
+                }
+            };
+            image.read(0, &mut bytes).map_err(stop)?;
+        } else {
+            // Without the digest, as from etcd, an injected bug reaches the checks that it is meant for.
+            message.context = None;
+            outgoing.read_image(0, &mut bytes).map_err(stop)?;
+        }
         match self.injected {
             Some(InjectedBug::SnapshotBehind) => bytes = injected::without_newest_revision(&bytes)?,
             Some(InjectedBug::PagesReused) if self.commit.half_read.is_none() => {

@@ -82,6 +82,9 @@ impl Incarnation {
         };
         let (member, committer) = (&self.handles, &mut self.parts.committer);
         defrag.observe(self.now, member.store.finished_compaction(), member.backend.live_size());
+        if defrag.reconsider(self.now, Trigger::of(member), member.backend.size()).is_some() {
+            committer.end_reclaim();
+        }
         let mut step = defrag.poll(self.now, Trigger::of(member), !self.compact.is_idle());
         loop {
             step = match step {

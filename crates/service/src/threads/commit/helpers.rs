@@ -1,0 +1,68 @@
+//! The threads that wait for the disk in place of the commit thread. They exit when it does.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use backend::internal::ReclaimReads;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use member::internal::budget::Urgency;
+
+use crate::node::Node;
+use crate::queues::spawn;
+
+const REWRITE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Load {
+    reads: ReclaimReads,
+    urgency: Urgency,
+    _running: Sender<()>,
+}
+
+pub(super) struct Helpers {
+    loads: Sender<Load>,
+    _running: Sender<()>,
+}
+
+impl Helpers {
+    pub(super) fn start(node: &Arc<Node>) -> Helpers {
+        let (loads, requested) = bounded(1);
+        let (_running, stopped) = bounded(0);
+        let (loading, loader_stopped, copying) = (node.clone(), stopped.clone(), node.clone());
+        spawn("defrag", move || {
+            requested.iter().for_each(|job| load(&loading, job, &loader_stopped))
+        });
+        spawn("checksums", move || copy_checksums(&copying, &stopped));
+        Helpers { loads, _running }
+    }
+
+    /// The result disconnects once the pages are cached.
+    pub(super) fn load(&self, reads: ReclaimReads, urgency: Urgency) -> Receiver<()> {
+        let (_running, done) = bounded(0);
+        let _ = self.loads.send(Load { reads, urgency, _running });
+        done
+    }
+}
+
+fn load(node: &Node, job: Load, stopped: &Receiver<()>) {
+    /// A slice that is faster has found its pages cached, and is charged with the next.
+    const MIN_CHARGE: Duration = Duration::from_millis(2);
+    let mut started = Instant::now();
+    job.reads.load(&mut || {
+        if started.elapsed() >= MIN_CHARGE {
+            let _ = stopped.recv_timeout(node.pause_after(started.elapsed(), job.urgency));
+            started = Instant::now();
+        }
+    });
+}
+
+fn copy_checksums(node: &Node, stopped: &Receiver<()>) {
+    let mut pause = REWRITE_POLL_INTERVAL;
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        let started = Instant::now();
+        pause = if node.backend().copy_checksums() {
+            node.pause_after(started.elapsed(), Urgency::Routine)
+        } else {
+            REWRITE_POLL_INTERVAL
+        };
+    }
+}
