@@ -40,7 +40,7 @@ pub struct MemberRequest {
     pub length: u64,
 }
 
-/// A verified image that a donor holds ready.
+/// An image that a donor holds ready, and verifies as it is read.
 #[derive(Clone, PartialEq, Message)]
 pub struct Offer {
     #[prost(fixed64, tag = "1")]

@@ -14,6 +14,8 @@ use crate::queues::spawn;
 
 /// With a step of 1 MB, the scrubber reads at most 20 MB/s.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// The budget's pauses have a maximum, which would give the scrubber most of a very slow disk.
+const MIN_PAUSE_FACTOR: u32 = 9;
 const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
 /// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the
@@ -42,7 +44,10 @@ pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Durat
                     let step = started.elapsed();
                     pause = match first_pass {
                         Some(_) => node.pause_after(step, Urgency::Routine).max(step),
-                        None => node.pause_after(step, Urgency::Deferrable).max(MIN_PAUSE),
+                        None => node
+                            .pause_after(step, Urgency::Deferrable)
+                            .max(MIN_PAUSE)
+                            .max(MIN_PAUSE_FACTOR * step),
                     };
                     continue;
                 }
