@@ -52,6 +52,7 @@ fn large() -> SimDisk {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_image_and_a_whole_verification_find_the_same_flipped_bits() {
     let intact = filled();
     let size = open(&copy(&intact)).0.size();

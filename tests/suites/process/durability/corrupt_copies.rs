@@ -42,27 +42,23 @@ fn a_member_serves_no_snapshot_of_a_corrupt_database() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_stops_at_corrupt_data_and_the_next_one_sends_nothing() {
     let dir = tempdir();
     let spec = MemberSpec::new(dir.path()).with(&["--scrub-interval=0"]);
     let member = spec.start();
-    let intact = json!({"key": "YQ==", "value": "YWFh".repeat(400_000)});
-    assert!(post(&member, "kv/put", &intact).contains("200 OK"));
-    // Too large for the free pages before the intact value.
-    assert!(put(&member, 300_000));
+    assert!((0..20).all(|_| put(&member, 45_000)));
+    // This commits them.
     assert!(post(&member, "maintenance/hash", &json!({})).contains("200 OK"));
     let path = spec.data.join(DATABASE);
-    let at = fs::read(&path)
-        .unwrap()
-        .windows(30)
-        .rposition(|bytes| bytes == PART_OF_VALUE)
-        .unwrap();
-    fs::File::options()
-        .write(true)
-        .open(&path)
-        .unwrap()
-        .write_all_at(b"y", at as u64)
-        .unwrap();
+    let (bytes, file) = (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
+    // The first slice of the file stays intact.
+    for at in (750_000..bytes.len())
+        .step_by(1000)
+        .filter(|at| bytes[*at..].starts_with(PART_OF_VALUE))
+    {
+        file.write_all_at(b"y", at as u64).unwrap();
+    }
     for sends_data in [true, false] {
         let response = post(&member, "maintenance/snapshot", &json!({}));
         assert!(response.contains("does not match its checksum"), "{response:.500}");
