@@ -156,6 +156,12 @@ impl AutoDefrag {
         }
     }
 
+    /// Treats the member as one that has run for several cycles, which few simulations are long enough for.
+    #[doc(hidden)]
+    pub fn skip_first_cycles(&mut self) {
+        self.churn.compactions = KNOWN_AFTER_COMPACTIONS;
+    }
+
     pub fn due_at(&self) -> Duration {
         self.due_at
     }
