@@ -28,11 +28,16 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     pub fn new(policies: &Policies, revision: i64) -> Maintenance {
+        let mut defrag = AutoDefrag::new(MIN_FREE_BYTES);
+        // A quarter of the restarts keep the rule for a member's first cycles, under which runs are rare.
+        if revision % 4 != 0 {
+            defrag.skip_first_cycles();
+        }
         Maintenance {
             compactor: policies
                 .compaction
                 .map(|mode| AutoCompactor::new(mode, Default::default(), revision)),
-            defrag: policies.auto_defrag.then(|| AutoDefrag::new(MIN_FREE_BYTES)),
+            defrag: policies.auto_defrag.then_some(defrag),
             check: policies.corruption_check.map(CorruptionCheck::new),
             round: 0,
             ambiguous: Vec::new(),
