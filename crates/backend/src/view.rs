@@ -157,7 +157,7 @@ impl ReadView {
     /// Visits the entries with `from <= key` and (unless `to` is empty) `key < to`, in key order.
     pub fn scan(&self, bucket: Bucket, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         if bucket == Bucket::Key {
-            self.scan_keys(from, to, false, visit)
+            self.scan_keys(from, to, visit)
         } else {
             self.scan_small(bucket, from, to, visit)
         }
@@ -183,23 +183,13 @@ impl ReadView {
         result
     }
 
-    /// `is_step`: a later scan continues this one.
-    pub(crate) fn scan_keys(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        is_step: bool,
-        visit: Visit<'_>,
-    ) -> Result<(), BackendError> {
+    fn scan_keys(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), BackendError> {
         let deletes = self.pending().any(|p| p.end.deletes > 0);
         let is_inside = |key: &[u8]| key >= from && (to.is_empty() || key < to);
         let first = RevisionKey::parse(from).filter(|at| at.revision.main >= 0).unwrap_or_default();
         let mut expected = self.checks().map(|checks| (checks, checks.sums.table.from(Position::of(first))));
         let mut cursor = self.bucket(Bucket::Key)?.cursor();
         let mut element = cursor.seek(from);
-        if is_step {
-            cursor.begin_read_ahead();
-        }
         loop {
             let found = element
                 .map_err(|error| self.damaged(error))?

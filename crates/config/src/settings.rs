@@ -259,7 +259,7 @@ pub struct Config {
     pub compact_hash_check_time: GoDuration,
     /// Maximum number of revisions per compaction batch; 0 means 1000.
     pub compaction_batch_limit: i64,
-    /// Pause between compaction batches; 0 means 10ms.
+    /// With 0, the budget for background work sets the pauses of a compaction.
     pub compaction_sleep_interval: GoDuration,
     /// Interval between comparisons of a hash of each member's keyspace; 0 disables them.
     pub corrupt_check_time: GoDuration,
@@ -452,7 +452,7 @@ impl Config {
         positive_or(self.compaction_batch_limit, zero::COMPACTION_BATCH)
     }
 
-    /// The pause between compaction batches.
+    /// The pause between compaction batches, with etcd's default for 0.
     pub fn compaction_sleep(&self) -> Duration {
         if self.compaction_sleep_interval.nanos() == 0 {
             zero::COMPACTION_SLEEP

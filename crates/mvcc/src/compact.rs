@@ -4,7 +4,7 @@
 //! afterwards, on a thread of its choice. It is crash-safe: `scheduledCompactRev` is written with the entry,
 //! `finishedCompactRev` with the last slice, and startup resumes a compaction that has only the former.
 //!
-//! The hash and the prefix sizes come from the key index and the backend's checksums, so neither needs the file.
+//! The hash comes from the backend's checksums. So do nearly all prefix sizes, with the help of the key index.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Whether the current thread may wait for the disk to read a *cold* page, one that is not in the page cache.
 //!
 //! A thread that serves connections, peers, Raft or the WAL must not: all its other work would wait too. It reads the
-//! database only within [`if_cached`], and passes a cold read to another thread.
+//! database within [`if_cached`] or [`assume_cached`], and passes a cold read to another thread.
 
 use std::cell::Cell;
 

@@ -26,7 +26,7 @@ pub(super) const FEATURES: &[Flag] = &[
         "compaction-sleep-interval",
         Duration(|c| &mut c.compaction_sleep_interval),
         "0s",
-        "Pause between compaction batches; 0 means 10ms.",
+        "Pause between compaction batches; 0 adapts the pauses to the load.",
     ),
     flag(
         "corrupt-check-time",

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - While the member serves requests, the routine jobs together work for at most a quarter of the time.
+//! - While the member serves requests, the routine jobs together work for at most a quarter of the time, unless a slice
+//!   stalls for more than a third of [`MAX_PAUSE`].
 //! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`].
 
 use std::time::Duration;

@@ -24,7 +24,7 @@ const BOOTSTRAP_TERM: u64 = 1;
 
 const IS_EMPTY: &str = "it has no data";
 const NOT_IN_WAL: &str = "the WAL lacks the entries that it has missed";
-const TOO_LARGE: &str = "the entries that it has missed are larger than the database";
+const TOO_LARGE: &str = "the entries that it has missed are much larger than the database";
 
 pub(super) struct CatchUp {
     is_enabled: bool,

@@ -11,7 +11,7 @@ const SHORT_READ_THREADS: usize = 12;
 /// Each of these has a whole group of requests in flight.
 const LONG_READ_THREADS: usize = 4;
 
-/// There are two, so that a get or a watch never queues after a list.
+/// There are two, so that a get or a current watch never queues after a list.
 pub(super) struct ColdPools {
     short: Pool,
     long: Pool,

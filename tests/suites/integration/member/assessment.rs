@@ -300,7 +300,13 @@ fn a_database_of_an_earlier_cluster_with_the_same_first_write_is_not_salvaged() 
     put(&mut node, 1);
     node.request(Body::LeaseGrant, &pb::LeaseGrantRequest { id: 7, ttl: 60 }).unwrap();
     node.stop().unwrap();
-    let (_, mut state) = older_and_newer();
+    // The later cluster grants its lease two puts later, so no commit shows that it had more revisions at that index.
+    let later = SimDisk::new();
+    let mut node = Node::start(&later.dyn_disk(), &config(), 1).unwrap();
+    (1..=3).for_each(|number| put(&mut node, number));
+    node.request(Body::LeaseGrant, &pb::LeaseGrantRequest { id: 8, ttl: 60 }).unwrap();
+    (4..=PUTS).for_each(|number| put(&mut node, number));
+    let mut state = files(&later, &config().data_dir);
     state.insert(config().db_path(), disk.read_file(&config().db_path()).unwrap());
     assert!(salvage(&disk_with(&state)).unwrap_err().contains("another history"));
 }

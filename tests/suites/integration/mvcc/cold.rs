@@ -302,7 +302,7 @@ fn write_randomly(member: &mut Member, rng: &mut SplitMix, leases: &[i64]) {
 fn cold_compactions_beside_writes_and_defragmentation_keep_every_page_and_size_exact() {
     let summary = |member: &Member| {
         let space = member.store.space(b"/", |name| name.escape_ascii().to_string());
-        (member.backend.live_size(), space, member.store.range(&all_keys()).unwrap().kvs)
+        (member.backend.live_size(), space, member.store.hash_kv(0).unwrap().hash)
     };
     for seed in 0..12 {
         let (mut member, mut rng) = (cold_member(0), SplitMix(seed));
@@ -324,7 +324,9 @@ fn cold_compactions_beside_writes_and_defragmentation_keep_every_page_and_size_e
             member.committer.commit().unwrap();
             member.backend.view().verify().unwrap();
             // A start counts the used pages and the sizes from the file itself.
-            assert!(summary(&member) == summary(&open(member.disk.crash_losing_all())), "seed {seed}");
+            let before = summary(&member);
+            member = open(member.disk.kill());
+            assert_eq!(before, summary(&member), "seed {seed}");
         }
     }
 }

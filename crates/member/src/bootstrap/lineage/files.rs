@@ -171,8 +171,8 @@ impl Files {
         format!(
             "Its data is unchanged, and may hold writes that the recovered cluster lacks. To join that cluster, move its \
              data and WAL directories aside, and add it again (etcdctl member add). Only if the recovery was a mistake: \
-             save a snapshot of the recovered cluster, stop all its members, move their data directories aside, run `{}`, \
-             and start this member",
+             save a snapshot of the recovered cluster, stop all its members, move their data and WAL directories aside, \
+             run `{}`, and start this member",
             self.removal_command(SUPERSEDED)
         )
     }
