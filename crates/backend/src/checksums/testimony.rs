@@ -38,8 +38,8 @@ pub fn confirms(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
     result
 }
 
-/// Whether the file has gone beyond the consistent index of `view`, and had a higher revision at that index. The database
-/// is then of another history, such as the snapshot from which this cluster was restored. `None` if either is unreadable.
+/// Whether the file had a higher revision than `view` at that view's consistent index. The database is then of another
+/// history, such as the snapshot from which this cluster was restored. `None` if either is unreadable.
 pub fn had_more_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
     let applied = view.applied()?.0.0;
     let revision = open::newest_revision(view.base())
@@ -49,19 +49,16 @@ pub fn had_more_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Optio
     let file = disk.open(path, OpenMode::Read).ok()?;
     let mut reader = Reader::new(&*file, file.len().ok()?).ok()?;
     let (mut newest, mut newest_at_index) = (0, 0);
-    loop {
-        let (frame, _) = reader.next().ok()??;
+    while let Ok(Some((frame, _))) = reader.next() {
         newest = frame.added().last().map_or(newest, |(entry, _)| entry.position.key().revision.main);
-        match frame.consistent_index {
-            // Only the last frame of a rewrite describes a commit.
-            _ if frame.fingerprint == 0 => {}
-            index if index <= applied => newest_at_index = newest,
+        // Only the last frame of a rewrite describes a commit.
+        if frame.fingerprint != 0 {
             // An entry adds at most one revision.
-            index => {
-                return Some(newest_at_index.max(newest.saturating_sub_unsigned(index - applied)) > revision.max(1));
-            }
+            let later_entries = frame.consistent_index.saturating_sub(applied);
+            newest_at_index = newest_at_index.max(newest.saturating_sub_unsigned(later_entries));
         }
     }
+    Some(newest_at_index > revision.max(1))
 }
 
 /// Whether `view`, an earlier commit of the file's database, lacks a revision that no compaction can have deleted.

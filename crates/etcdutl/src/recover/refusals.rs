@@ -136,10 +136,9 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
 pub fn nothing_left(report: &str, backup: &str) -> Failure {
     Failure::new("no intact database was found").advise(format!(
         "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
-         with --compare or --wal-dir. If a WAL is left, move member/snap/db aside, copy a snapshot of this cluster \
-         there, and run this command again, so that the WAL can add the later writes. Otherwise, restore the last \
-         snapshot or backup: etcdutl snapshot restore. Without one, bbolt surgery on a copy may save a part of a corrupt \
-         database. To begin again without data, move the \
-         data and WAL directories aside"
+         with --compare or --wal-dir. If a WAL and a snapshot are left, follow \"Add a WAL to a snapshot\" in the \
+         recovery guide. Otherwise, restore the last snapshot or backup: etcdutl snapshot restore. Without one, bbolt \
+         surgery on a copy may save a part of a corrupt database. To begin again without data, move the data and WAL \
+         directories aside"
     ))
 }

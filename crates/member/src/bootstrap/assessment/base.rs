@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use backend::Options;
-use backend::internal::{confirms, had_more_revisions, lacks_revisions, previous_commit};
+use backend::internal::{confirms, had_more_revisions, lacks_revisions, last_consistent_index, previous_commit};
 use world::DynDisk;
 
 use super::log::EntryId;
@@ -11,6 +11,8 @@ use crate::bootstrap::database::{self, Database};
 use crate::bootstrap::{Config, OpenError};
 use crate::cluster::State;
 
+pub(super) const PREDATES_RESTORE: &str =
+    "it lacks revisions that this member had at the same Raft index, so it may be from before a restore";
 pub(super) const DIFFERS: &str = "it differs from this member's checksums";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +86,6 @@ impl Base {
                 ..read_only()
             };
             let mut database = Database::open(&disk, &path, options)?;
-            check_same_history(&disk, config, &database)?;
             let revision = database.load(&disk, config, &mut Vec::new())?.store.revision();
             let (backend, members) = (database.backend, database.state);
             let last = EntryId {
@@ -142,15 +143,18 @@ fn differs_from_later_checksums(disk: &DynDisk, config: &Config, path: &Path) ->
     is_confirmed(disk, config, path) == Some(false) || Database::open(disk, path, read_only()).is_ok_and(is_incomplete)
 }
 
-/// A restore restarts the Raft index. So an earlier snapshot can seem to fit the WAL, and skip its first entries.
-pub(super) fn check_same_history(disk: &DynDisk, config: &Config, database: &Database) -> Result<(), OpenError> {
-    let (backend, checksums) = (&database.backend, config.member_dir().join("checksums"));
-    if backend.lacks_checksums() && had_more_revisions(disk, &checksums, &backend.view()) == Some(true) {
-        let problem =
-            "it lacks revisions that this member had at the same Raft index, so it may be from before a restore";
-        return Err(backend::BackendError::Damaged(problem.to_owned()).into());
-    }
-    Ok(())
+/// A restore restarts the Raft index. So an earlier snapshot can seem to fit the WAL, and skip its entries.
+pub(super) fn predates_restore(disk: &DynDisk, config: &Config, database: &Database, wal_end: u64) -> bool {
+    let applied = database.backend.consistent_index().0;
+    // If both the database and the WAL were replaced, the checksum file is a leftover, and ends before or after both.
+    let belongs_to_wal = |index: u64| index <= wal_end && !(index..=wal_end).contains(&applied);
+    last_consistent_index(disk, &config.member_dir().join("checksums")).is_some_and(belongs_to_wal)
+        && has_fewer_revisions(disk, config, database)
+}
+
+/// Whether the member of `config` had a higher revision at this database's Raft index.
+pub(super) fn has_fewer_revisions(disk: &DynDisk, config: &Config, database: &Database) -> bool {
+    had_more_revisions(disk, &config.member_dir().join("checksums"), &database.backend.view()) == Some(true)
 }
 
 pub(super) fn read_only() -> Options {

@@ -159,6 +159,12 @@ impl Assessment {
             // Its previous commit is even older, and has not been compared.
             substitutes.retain(|base| base.source != Source::Previous);
         }
+        let predates = |opened: Database| base::predates_restore(disk, config, &opened, overview.log.last.index);
+        if Database::open(disk, &config.db_path(), base::read_only()).is_ok_and(predates) {
+            // Its index is another cluster's, so it is neither ahead nor worth accepting.
+            database = Err(base::PREDATES_RESTORE.to_owned());
+            substitutes.retain(|base| base.source != Source::Previous);
+        }
         let refusal = match started {
             Ok((start::Fitting::Stored(_), _)) => database.as_ref().err().cloned(),
             Ok(_) => None,

@@ -10,8 +10,9 @@ use wal::internal::{Found, salvage};
 use world::internal::is_io_error;
 use world::{DiskFile, DynDisk, OpenMode};
 
-use super::base::is_confirmed;
+use super::base::{has_fewer_revisions, is_confirmed, read_only};
 use super::{Assessment, Base, Digest, EntryId, Run, Source};
+use crate::bootstrap::database::Database;
 use crate::bootstrap::offline::OfflineApplier;
 use crate::bootstrap::restore::FIRST_TERM;
 use crate::bootstrap::{Config, OpenError, refuse};
@@ -201,6 +202,14 @@ impl Plan {
         if self.witnesses().any(|witness| is_confirmed(disk, witness, path) == Some(false)) {
             return refuse(format!(
                 "{} is from another history than the WAL: together they contradict the checksums. Move it away, and try again",
+                self.owner.db_path().display()
+            ));
+        }
+        let built = Database::open(disk, path, read_only())?;
+        if self.witnesses().any(|witness| has_fewer_revisions(disk, witness, &built)) {
+            return refuse(format!(
+                "{} is from another history than the WAL: together they lack revisions that the checksums have. If it was \
+                 restored, repeat that with the original --bump-revision. Otherwise, move it away, and try again",
                 self.owner.db_path().display()
             ));
         }

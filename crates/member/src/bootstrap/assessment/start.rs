@@ -3,10 +3,9 @@
 use backend::Options;
 use world::DynDisk;
 
-use super::base::check_same_history;
+use super::base::{PREDATES_RESTORE, predates_restore};
 use super::log::Log;
 use crate::bootstrap::database::{Database, exists, is_nonempty};
-use crate::bootstrap::restore::FIRST_TERM;
 use crate::bootstrap::wal_scan::{WalScan, named_snapshot};
 use crate::bootstrap::{Config, OpenError, Opened, create, ids_of, lost, refuse, replay, second_wal};
 use crate::cluster::State;
@@ -50,13 +49,13 @@ pub(in crate::bootstrap) fn examine(
         return Ok((Fitting::Received(index), Some(scan)));
     }
     check_wal(disk, config, &scan, stored.as_deref())?;
-    // The WAL of a later restore, copied over the directory, has not yet had a leader.
-    let has_run = scan.scanned.content()?.hard_state.term() > FIRST_TERM.0;
+    let wal_end = scan.scanned.content()?.entries.last().map_or(index, |entry| entry.index());
     if let Some(stored) = &stored
-        && has_run
+        && stored.backend.lacks_checksums()
         && !config.force_new_cluster
+        && predates_restore(disk, config, stored, wal_end)
     {
-        check_same_history(disk, config, stored)?;
+        return Err(backend::BackendError::Damaged(PREDATES_RESTORE.to_owned()).into());
     }
     Ok((stored.map_or(Fitting::Empty, Fitting::Stored), Some(scan)))
 }
