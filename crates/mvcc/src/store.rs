@@ -123,8 +123,9 @@ impl Core {
             let at = if oldest <= 0 { current } else { oldest };
             let compacted_after = self.compacted();
             // If a compaction has passed `at`, the result may be incomplete. The retry then fails with `Compacted` for
-            // an explicit revision, or else reads the new current one.
-            if compacted_after == compacted || compacted_after <= at {
+            // an explicit revision, or else reads the new current one. A cold read must stay failed, because its caller
+            // discards the result.
+            if compacted_after == compacted || compacted_after <= at || cold::has_given_up() {
                 return result;
             }
         }

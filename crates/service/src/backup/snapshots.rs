@@ -98,6 +98,12 @@ impl Pinned {
     }
 
     fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        // `should_spool` needs the lock during the pause.
+        let pause = match self.image.lock().as_ref().map(|image| &image.source) {
+            Some(Source::View(copy)) => copy.pause(),
+            _ => Duration::ZERO,
+        };
+        std::thread::sleep(pause);
         let mut image = self.image.lock();
         let image = image.as_mut().ok_or_else(|| io::Error::other("no view is pinned"))?;
         let chunk = &mut buffer[..(image.size - image.uploaded).min(CHUNK_BYTES as u64) as usize];

@@ -14,7 +14,7 @@ const LONG_READ_THREADS: usize = 4;
 /// There are two, so that a get or a current watch never queues after a list.
 pub(super) struct ColdPools {
     short: Pool,
-    long: Pool,
+    pub long: Pool,
 }
 
 impl ColdPools {
@@ -27,7 +27,7 @@ impl ColdPools {
 }
 
 impl Node {
-    /// For a short read that has already met a cold page.
+    /// For a short read that has already met a cold page, or cannot run twice.
     pub(crate) async fn read_cold<T: Send + 'static>(
         &self,
         client: Client,

@@ -66,7 +66,7 @@ impl DatabaseCopy {
         result
     }
 
-    fn pause(&self) -> Duration {
+    pub(crate) fn pause(&self) -> Duration {
         self.pace.lock().resume_at.saturating_duration_since(Instant::now())
     }
 
@@ -88,7 +88,7 @@ impl DatabaseCopy {
         })
     }
 
-    /// As [`DatabaseCopy::run_blocking`], on the read pool. The pause holds no thread.
+    /// As [`DatabaseCopy::run_blocking`], on the pool for long cold reads. The pause holds no thread.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         client: Client,
@@ -98,7 +98,7 @@ impl DatabaseCopy {
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        self.node.pools().reads.run(client, move || copy.run_blocking(work)).await?
+        self.node.cold_pools.long.run(client, move || copy.run_blocking(work)).await?
     }
 
     /// How much to verify before the transfer begins. With known damage that is everything, because the receiver would

@@ -147,7 +147,7 @@ impl Node {
                 (verdict, ticket)
             };
             let checked = if is_slow {
-                self.pools.reads.run(caller.client(), check).await?
+                self.read_cold(caller.client(), check).await?
             } else {
                 check()
             };

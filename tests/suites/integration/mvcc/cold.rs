@@ -1,6 +1,7 @@
 //! A store whose pages are not in memory: which reads give up, how many requests they make, and what a compaction frees
 //! unread.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use mvcc::watch::{Polled, WatchStream};
 use mvcc::{CompactJob, Step, StoreOptions};
 use prost::Message;
 use world::Rng;
-use world::internal::cold::if_cached;
+use world::internal::cold::{give_up, if_cached};
 use world::os::SplitMix;
 use world::sim::SimDisk;
 
@@ -215,6 +216,23 @@ fn begin_compaction(member: &mut Member, revision: i64) -> CompactJob {
     let job = member.writer.compact(revision).unwrap();
     member.finish();
     job
+}
+
+/// A stream would advance past a chunk that `if_cached` then discards.
+#[test]
+fn a_read_that_has_given_up_is_not_repeated_for_a_compaction() {
+    let member = cold_member(0);
+    let (store, unused) = (member.store.clone(), Cell::new(Some(member)));
+    store.range(&all_keys()).unwrap();
+    let during_read = |len| {
+        let mut member = unused.take().expect("the read runs once");
+        give_up();
+        put(&mut member, 0, 1, 0);
+        drop(begin_compaction(&mut member, 2));
+        len
+    };
+    assert!(if_cached(|| store.open_range(all_keys(), pb::ResponseHeader::default(), during_read)).is_none());
+    assert!(unused.take().is_none());
 }
 
 #[test]
