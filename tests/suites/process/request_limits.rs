@@ -223,14 +223,14 @@ async fn an_overloaded_member_accepts_lease_revocations() {
     call::<pb::LeaseGrantResponse>(&client, "/etcdserverpb.Lease/LeaseGrant", &grant)
         .await
         .expect("a lease");
-    for _ in 0..10 {
-        gofail(&failpoints, "PUT", "/beforeWritebackBuf", "1*sleep(2000)");
+    for stall_ms in (2000..4500).step_by(250) {
+        gofail(&failpoints, "PUT", "/beforeWritebackBuf", &format!("1*sleep({stall_ms})"));
         let mut puts = tokio::task::JoinSet::new();
         for n in 0..6000 {
             let client = client.clone();
             puts.spawn(async move { call::<pb::PutResponse>(&client, PUT, &put(&format!("k{n}"), 1)).await });
         }
-        // Revokes the lease at the first rejection. On a slow host, that may take another round.
+        // Revokes the lease at the first rejection. On a slow host, that may take a longer stall.
         let mut revoked = None;
         while let Some(response) = puts.join_next().await {
             let Err(error) = response.expect("the task does not panic") else {
