@@ -38,9 +38,10 @@ pub fn confirms(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
     result
 }
 
-/// Whether the file had a higher revision than `view` at that view's consistent index. The database is then of another
-/// history, such as the snapshot from which this cluster was restored. `None` if either is unreadable.
-pub fn had_more_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<bool> {
+/// By how much the revision of `view` is above or below any that the file allows at that view's consistent index. Unless
+/// that is 0, the database is of another history, such as the snapshot from which this cluster was restored. `None` if
+/// either is unreadable.
+pub fn excess_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Option<i64> {
     let applied = view.applied()?.0.0;
     let revision = open::newest_revision(view.base())
         .ok()?
@@ -48,17 +49,23 @@ pub fn had_more_revisions(disk: &DynDisk, path: &Path, view: &ReadView) -> Optio
         .max(compact_revision(view)?);
     let file = disk.open(path, OpenMode::Read).ok()?;
     let mut reader = Reader::new(&*file, file.len().ok()?).ok()?;
-    let (mut newest, mut newest_at_index) = (0, 0);
+    let (mut newest, mut least, mut most, mut follows_commit) = (0, 0, i64::MAX, false);
     while let Ok(Some((frame, _))) = reader.next() {
-        newest = frame.added().last().map_or(newest, |(entry, _)| entry.position.key().revision.main);
+        let added = frame.added().last().map(|(entry, _)| entry.position.key().revision.main);
+        newest = added.unwrap_or(newest);
         // Only the last frame of a rewrite describes a commit.
-        if frame.fingerprint != 0 {
-            // An entry adds at most one revision.
-            let later_entries = frame.consistent_index.saturating_sub(applied);
-            newest_at_index = newest_at_index.max(newest.saturating_sub_unsigned(later_entries));
+        if frame.fingerprint == 0 {
+            continue;
+        }
+        // An entry adds at most one revision.
+        least = least.max(newest.saturating_sub_unsigned(frame.consistent_index.saturating_sub(applied)));
+        // A rewrite lacks the newest revision if that was compacted.
+        if std::mem::replace(&mut follows_commit, true) && added.is_some() {
+            most = most.min(newest.saturating_add_unsigned(applied.saturating_sub(frame.consistent_index)));
         }
     }
-    Some(newest_at_index > revision.max(1))
+    let revision = revision.max(1);
+    Some(revision - revision.min(most).max(least))
 }
 
 /// Whether `view`, an earlier commit of the file's database, lacks a revision that no compaction can have deleted.

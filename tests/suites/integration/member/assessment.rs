@@ -1,5 +1,7 @@
 //! The assessment of damaged directories: it agrees with startup, changes nothing, and its plans keep what they claim.
 
+mod histories;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -417,54 +419,4 @@ fn a_previous_commit_that_lacks_a_revision_is_doubted_even_after_an_interrupted_
         }
         assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
     }
-}
-
-/// The files of another cluster with the same IDs and the same first ten puts. Its other entries change nothing.
-fn with_fewer_revisions(entries: usize) -> Files {
-    let disk = SimDisk::new();
-    let mut node = Node::start(&disk.dyn_disk(), &config(), 1).unwrap();
-    (1..=10).for_each(|number| put(&mut node, number));
-    let nothing = pb::DeleteRangeRequest {
-        key: "none".into(),
-        ..Default::default()
-    };
-    (11..=entries).for_each(|_| drop(node.request(Body::DeleteRange, &nothing).unwrap()));
-    node.commit().unwrap();
-    files(&disk, &config().data_dir)
-}
-
-#[test]
-fn a_database_with_fewer_revisions_at_its_raft_index_is_refused() {
-    for entries in [41, 2 * PUTS] {
-        let (_, mut state) = older_and_newer();
-        state.insert(config().db_path(), with_fewer_revisions(entries)[&config().db_path()].clone());
-        assert!(started(&disk_with(&state)).is_err());
-        assert_eq!(recovered(&state), Some((Source::Empty, REVISION)));
-    }
-}
-
-#[test]
-fn leftover_checksums_do_not_stop_a_matching_database_and_wal() {
-    for entries in [41, 2 * PUTS] {
-        let (mut state, checksums) = (with_fewer_revisions(entries), config().member_dir().join("checksums"));
-        state.insert(checksums.clone(), older_and_newer().1[&checksums].clone());
-        assert_eq!(started(&disk_with(&state)), Ok(11));
-    }
-}
-
-#[test]
-fn a_replay_onto_another_directorys_database_must_reach_the_recorded_revision() {
-    let other = Config {
-        data_dir: "/other".into(),
-        ..config()
-    };
-    let (_, mut state) = older_and_newer();
-    state.remove(&config().db_path());
-    state.insert(other.db_path(), with_fewer_revisions(PUTS)[&config().db_path()].clone());
-    let disk = disk_with(&state);
-    let plan = Plan::select(&[&assess(&disk), &Assessment::read(&disk.dyn_disk(), &other).unwrap()]).unwrap();
-    let error = plan
-        .build(&disk.dyn_disk(), Path::new("/recovered"), u64::MAX, &mut |_| {})
-        .unwrap_err();
-    assert!(error.to_string().contains("--bump-revision"), "{error}");
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use backend::Options;
-use backend::internal::{confirms, had_more_revisions, lacks_revisions, last_consistent_index, previous_commit};
+use backend::internal::{confirms, excess_revisions, lacks_revisions, last_consistent_index, previous_commit};
 use world::DynDisk;
 
 use super::log::EntryId;
@@ -12,7 +12,7 @@ use crate::bootstrap::{Config, OpenError};
 use crate::cluster::State;
 
 pub(super) const PREDATES_RESTORE: &str =
-    "it lacks revisions that this member had at the same Raft index, so it may be from before a restore";
+    "its revision is not the one that this member had at that Raft index, so it may be from before a restore";
 pub(super) const DIFFERS: &str = "it differs from this member's checksums";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,14 +147,15 @@ fn differs_from_later_checksums(disk: &DynDisk, config: &Config, path: &Path) ->
 pub(super) fn predates_restore(disk: &DynDisk, config: &Config, database: &Database, wal_end: u64) -> bool {
     let applied = database.backend.consistent_index().0;
     // If both the database and the WAL were replaced, the checksum file is a leftover, and ends before or after both.
+    // At an equal index, a tool has edited the database.
     let belongs_to_wal = |index: u64| index <= wal_end && !(index..=wal_end).contains(&applied);
     last_consistent_index(disk, &config.member_dir().join("checksums")).is_some_and(belongs_to_wal)
-        && has_fewer_revisions(disk, config, database)
+        && revision_offset(disk, config, database) != 0
 }
 
-/// Whether the member of `config` had a higher revision at this database's Raft index.
-pub(super) fn has_fewer_revisions(disk: &DynDisk, config: &Config, database: &Database) -> bool {
-    had_more_revisions(disk, &config.member_dir().join("checksums"), &database.backend.view()) == Some(true)
+/// How far this database's revision is from that which the member of `config` had at its Raft index.
+pub(super) fn revision_offset(disk: &DynDisk, config: &Config, database: &Database) -> i64 {
+    excess_revisions(disk, &config.member_dir().join("checksums"), &database.backend.view()).unwrap_or(0)
 }
 
 pub(super) fn read_only() -> Options {

@@ -159,6 +159,14 @@ impl Assessment {
             // Its previous commit is even older, and has not been compared.
             substitutes.retain(|base| base.source != Source::Previous);
         }
+        // A database that is ahead of its WAL wins every comparison, so it must be of the same history.
+        if let Ok(stored) = &mut database
+            && stored.doubt.is_none()
+            && stored.last.index > overview.log.last.index
+            && base::is_confirmed(disk, config, &config.db_path()) == Some(false)
+        {
+            stored.doubt = Some(base::DIFFERS.to_owned());
+        }
         let predates = |opened: Database| base::predates_restore(disk, config, &opened, overview.log.last.index);
         if Database::open(disk, &config.db_path(), base::read_only()).is_ok_and(predates) {
             // Its index is another cluster's, so it is neither ahead nor worth accepting.

@@ -10,7 +10,7 @@ use wal::internal::{Found, salvage};
 use world::internal::is_io_error;
 use world::{DiskFile, DynDisk, OpenMode};
 
-use super::base::{has_fewer_revisions, is_confirmed, read_only};
+use super::base::{is_confirmed, read_only, revision_offset};
 use super::{Assessment, Base, Digest, EntryId, Run, Source};
 use crate::bootstrap::database::Database;
 use crate::bootstrap::offline::OfflineApplier;
@@ -206,10 +206,11 @@ impl Plan {
             ));
         }
         let built = Database::open(disk, path, read_only())?;
-        if self.witnesses().any(|witness| has_fewer_revisions(disk, witness, &built)) {
+        let mut offsets = self.witnesses().map(|witness| revision_offset(disk, witness, &built));
+        if let Some(offset) = offsets.find(|offset| *offset != 0) {
             return refuse(format!(
-                "{} is from another history than the WAL: together they lack revisions that the checksums have. If it was \
-                 restored, repeat that with the original --bump-revision. Otherwise, move it away, and try again",
+                "{} is from another history than the WAL: their revision differs from the recorded one by {offset:+}. If \
+                 it was restored, repeat that with the original --bump-revision. Otherwise, move it away, and try again",
                 self.owner.db_path().display()
             ));
         }
