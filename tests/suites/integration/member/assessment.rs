@@ -284,6 +284,11 @@ fn startup_salvages_nothing_that_is_in_doubt() {
 #[test]
 fn an_older_database_is_used_only_if_the_checksums_confirm_it() {
     let (older, mut state) = older_and_newer();
+    // A start rebuilds the checksum file, which then has no frame of the older commit.
+    state.retain(|path, _| !path.ends_with("checksums"));
+    let disk = disk_with(&state);
+    started(&disk).unwrap();
+    let mut state = files(&disk, &config().data_dir);
     let mut database = older[&config().db_path()].clone();
     let value = database.windows(8).position(|found| found == b"vvvvvvvv").unwrap();
     database[value] = b'w';
