@@ -130,6 +130,19 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
             plan.owner.db_path().display()
         );
     }
+    // A compaction can remove every revision in which such a database contradicts the checksums.
+    let wal_end = found
+        .iter()
+        .flat_map(|found| &found.overview.log.runs)
+        .map(|run| run.last().index)
+        .max();
+    if wal_end.is_some_and(|index| index < plan.base.last.index) {
+        text += &format!(
+            "Warning: {} is ahead of every WAL, so none is replayed. If that file is a snapshot from before a restore, all \
+             writes since the restore are missing: do not use this result, move the file away, and recover again.\n",
+            plan.owner.db_path().display()
+        );
+    }
     if options.is_dry_run && plan.witnesses().next().is_some() {
         text += "Only a real run verifies that this database and this WAL have one history.\n";
     }

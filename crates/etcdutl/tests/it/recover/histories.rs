@@ -95,3 +95,26 @@ fn a_wal_that_is_cut_off_is_not_called_lossless() {
     let result = recover_with_options(&cluster, &cluster.dir(0), &[], &recover::Options::default());
     assert_refused(result, &["a recovery would keep nothing more", "Possible data loss"]);
 }
+
+#[test]
+fn a_database_that_is_ahead_of_every_wal_gets_a_warning() {
+    let cluster = Cluster::new(3, "token");
+    cluster.put(0, 5);
+    let dry_run = recover::Options {
+        is_dry_run: true,
+        ..recover::Options::default()
+    };
+    let warns = || {
+        recover_with_options(&cluster, &cluster.dir(0), &[], &dry_run)
+            .unwrap()
+            .contains("ahead of every WAL")
+    };
+    assert!(!warns());
+    let (backend, mut committer) = Backend::open(&disk(), &cluster.database(0), Options::default()).unwrap();
+    let mut batch = Batch::new();
+    batch.set_consistent_index(api::RaftIndex(100), api::Term(2));
+    backend.append(batch);
+    committer.commit().unwrap();
+    drop((backend, committer));
+    assert!(warns());
+}

@@ -13,7 +13,7 @@ use crate::cluster::State;
 
 pub(super) const PREDATES_RESTORE: &str =
     "its revision is not the one that this member had at that Raft index, so it may be from before a restore";
-pub(super) const DIFFERS: &str = "it differs from this member's checksums";
+pub(super) const DIFFERS: &str = "it differs from this member's checksums, so it is corrupt or from before a restore";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
