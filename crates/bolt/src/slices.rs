@@ -6,7 +6,7 @@ use crate::page::{MAX_DEPTH, NodeRef, PageId};
 use crate::version::Version;
 use crate::{Bucket, Element, PageError, PageFault};
 
-/// The maximum that a slice has in flight. A larger leaf is a slice by itself.
+/// The maximum that a slice has in flight. A larger leaf gets its own slice.
 pub(crate) const MAX_REQUESTS: usize = 16;
 const MAX_BYTES: usize = 1 << 20;
 /// Reading a gap of this size is cheaper than a second request.

@@ -8,13 +8,17 @@ use std::sync::atomic::Ordering::Relaxed;
 /// One call covers this many pages.
 const BLOCK_PAGES: usize = 32;
 const SLOTS: usize = 8192;
-/// A result is valid for at most the inverse of this, in seconds.
-const PERIODS_PER_SECOND: u64 = 4;
+/// A result is valid for at most this long.
+const PERIOD_MS: u64 = 250;
+/// The same after a cold page, which suggests that the kernel is evicting pages, and for how long that applies.
+const SHORT_PERIOD_MS: u64 = 4;
+const PRESSURE_MS: u64 = 5000;
 
 pub(super) struct Residency {
     /// The low half has a bit for each page of a block. The high half names the block and the period.
     slots: Box<[AtomicU64]>,
     page_shift: u32,
+    pressure_until_ms: AtomicU64,
 }
 
 impl Residency {
@@ -22,12 +26,16 @@ impl Residency {
         Residency {
             slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
             page_shift: rustix::param::page_size().ilog2(),
+            pressure_until_ms: AtomicU64::new(0),
         }
     }
 
     /// `map` is the address range of the mapping, and `bytes` a range of offsets in it.
     pub fn contains(&self, map: Range<usize>, bytes: Range<usize>) -> bool {
-        let period = current_period() & 0xffff;
+        let now = coarse_ms();
+        let is_under_pressure = now < self.pressure_until_ms.load(Relaxed);
+        let period_ms = if is_under_pressure { SHORT_PERIOD_MS } else { PERIOD_MS };
+        let period = ((now / period_ms) << 1 | u64::from(is_under_pressure)) & 0xffff;
         (bytes.start >> self.page_shift..=bytes.end.saturating_sub(1) >> self.page_shift).all(|page| {
             let (block, bit) = (page / BLOCK_PAGES, 1 << (page % BLOCK_PAGES));
             let (slot, tag) = (&self.slots[block % SLOTS], ((block / SLOTS) as u64) << 16 | period);
@@ -36,6 +44,9 @@ impl Residency {
             if known >> 32 != tag || known & bit == 0 {
                 known = tag << 32 | self.ask(&map, block);
                 slot.store(known, Relaxed);
+            }
+            if known & bit == 0 {
+                self.pressure_until_ms.store(now + PRESSURE_MS, Relaxed);
             }
             known & bit != 0
         })
@@ -53,9 +64,9 @@ impl Residency {
 }
 
 /// The coarse clock takes a few nanoseconds.
-fn current_period() -> u64 {
+fn coarse_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call only writes `now`.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now) };
-    now.tv_sec as u64 * PERIODS_PER_SECOND + now.tv_nsec as u64 / (1_000_000_000 / PERIODS_PER_SECOND)
+    now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
