@@ -166,12 +166,18 @@ fn supervise(name: &str, plan: &Plan) -> anyhow::Result<bool> {
             break Some(format!("more than {MAX_MEMORY_BYTES} bytes of memory"));
         }
         let current = worker::iteration(progress.path());
+        // The first iteration includes the target's setup, which can take seconds of CPU time.
+        let timeout = if current > Some(plan.from) {
+            ITERATION_TIMEOUT
+        } else {
+            5 * ITERATION_TIMEOUT
+        };
         if current != last {
             (last, last_progress) = (current, Instant::now());
-        } else if last_progress.elapsed() > ITERATION_TIMEOUT {
+        } else if last_progress.elapsed() > timeout {
             worker.kill()?;
             worker.wait()?;
-            break Some(format!("timed out after {} s", ITERATION_TIMEOUT.as_secs()));
+            break Some(format!("timed out after {} s", timeout.as_secs()));
         }
         std::thread::sleep(Duration::from_millis(20));
     };
