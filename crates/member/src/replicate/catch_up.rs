@@ -23,12 +23,15 @@ const MARGIN_FACTOR: u64 = 16;
 const BOOTSTRAP_TERM: u64 = 1;
 
 const IS_EMPTY: &str = "it has no data";
+const MAY_PREDATE_RESTORE: &str = "its data may be from before the restore";
 const NOT_IN_WAL: &str = "the WAL lacks the entries that it has missed";
 const TOO_LARGE: &str = "the entries that it has missed are much larger than the database";
 
 pub(super) struct CatchUp {
     is_enabled: bool,
     keeps_wal: bool,
+    /// This process has started on the snapshot that a restore wrote.
+    pub is_restored: bool,
     /// The last purge may have spared segments for a member.
     pub has_kept_wal: bool,
     attempts: BTreeMap<u64, Attempt>,
@@ -55,10 +58,11 @@ struct Scan {
 }
 
 impl CatchUp {
-    pub fn disabled(logger: Arc<dyn Logger>) -> CatchUp {
+    pub fn disabled(logger: Arc<dyn Logger>, snapshot_term: u64) -> CatchUp {
         CatchUp {
             is_enabled: false,
             keeps_wal: false,
+            is_restored: snapshot_term == BOOTSTRAP_TERM,
             has_kept_wal: false,
             attempts: BTreeMap::new(),
             scan: None,
@@ -190,6 +194,10 @@ impl Replicator {
         let previous = next - 1;
         if previous == 0 {
             return Err(IS_EMPTY);
+        }
+        // A restore can reuse the IDs, the terms and the indexes, so a matching entry does not prove a common history.
+        if self.catch_up.is_restored && self.node.progress().any(|(id, progress)| id == peer && progress.matched == 0) {
+            return Err(MAY_PREDATE_RESTORE);
         }
         let extent = self.progress.wal_extent.lock();
         let gap = extent.gap(previous).ok_or(NOT_IN_WAL)?;

@@ -149,7 +149,7 @@ impl Replicator {
             has_fast_forwarded: false,
             retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
             backfill: None,
-            catch_up: CatchUp::disabled(start.logger),
+            catch_up: CatchUp::disabled(start.logger, snapshot_term.0),
             ticks: 0,
             intervals,
             ids: start.ids,

@@ -117,6 +117,20 @@ fn a_member_without_an_entry_of_an_elected_leader_needs_a_snapshot() {
 }
 
 #[test]
+fn after_a_restore_a_member_that_has_not_followed_this_leader_needs_a_snapshot() {
+    for has_followed in [true, false] {
+        let mut cluster = miss_writes(led_by(LEADER), LARGE);
+        cluster.members[LEADER].catch_up.is_restored = true;
+        if !has_followed {
+            transfer(&mut cluster, LEADER, 1);
+            transfer(&mut cluster, 1, LEADER);
+        }
+        come_back(&mut cluster);
+        assert_eq!(cluster.snapshots_sent == 0, has_followed);
+    }
+}
+
+#[test]
 fn a_wal_without_the_missed_entries_leads_to_one_snapshot() {
     let changes: [fn(&mut Vec<raftpb::Entry>); 3] = [
         Vec::clear,
