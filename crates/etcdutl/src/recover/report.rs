@@ -139,7 +139,7 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
     if wal_end.is_some_and(|index| index < plan.base.last.index) {
         text += &format!(
             "Warning: {} is ahead of every WAL, so none is replayed. If that file is a snapshot from before a restore, all \
-             writes since the restore are missing: do not use this result, move the file away, and recover again.\n",
+             writes since the restore are missing: delete this result, move the file away, and recover again.\n",
             plan.owner.db_path().display()
         );
     }
