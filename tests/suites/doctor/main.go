@@ -45,49 +45,54 @@ func main() {
 	}
 	harness.Timeout = time.Minute
 	results := make([]result, len(selected))
-	slots := make(chan struct{}, *parallel)
-	var all sync.WaitGroup
 	go watchForOverload()
-	for n, f := range selected {
-		r := &results[n]
-		runOnce := func(run int) {
-			slots <- struct{}{}
-			defer func() { <-slots }()
-			r.add(f.name, try(f, run))
-		}
-		if *quick {
-			all.Go(func() {
-				for !r.passesQuickly() && !r.failsQuickly() {
-					runOnce(r.runs)
-				}
-			})
-			continue
-		}
-		for run := range *runs {
-			all.Go(func() { runOnce(run) })
-		}
+	if *quick {
+		// These clusters can overload a small machine, so a disturbed fault continues when most of them have gone.
+		concurrently(*parallel, len(selected), func(n int) { results[n].repeat(selected[n], 0) })
+		concurrently(min(*parallel, 2), len(selected), func(n int) { results[n].repeat(selected[n], maxDisturbed) })
+	} else {
+		concurrently(*parallel, *runs*len(selected), func(job int) {
+			n, run := job / *runs, job%*runs
+			results[n].add(selected[n].name, try(selected[n], run))
+		})
 	}
-	all.Wait()
 	fmt.Println("| fault | right | runs | disturbed runs | longest verdict (s) |\n| --- | ---: | ---: | ---: | ---: |")
-	failed := false
+	failures := ""
 	for n, f := range selected {
 		r := &results[n]
 		fmt.Printf("| %s | %d | %d | %d | %.1f |\n", f.name, r.right, r.runs, r.disturbed, r.longest.Seconds())
-		failed = failed || !r.hasPassed()
+		if !r.hasPassed() {
+			failures += fmt.Sprintf("%s failed: %s\n", f.name, r.lastProblem)
+		}
 	}
-	if failed {
+	if failures != "" {
+		fmt.Print(failures)
 		os.Exit(1)
 	}
 }
 
+func concurrently(limit, jobs int, job func(int)) {
+	slots := make(chan struct{}, limit)
+	var all sync.WaitGroup
+	for n := range jobs {
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			job(n)
+		})
+	}
+	all.Wait()
+}
+
 // try asks the doctor once. The victim changes with the run, so it is sometimes the leader.
 func try(f fault, run int) (o outcome) {
+	created := time.Now()
 	defer func() {
 		if reason := recover(); reason != nil {
 			o.problem = fmt.Sprint("cannot inject it: ", reason)
 		}
+		o.wasOverloaded = wasOverloadedSince(created)
 	}()
-	created := time.Now()
 	c := newCluster(run)
 	defer c.stop()
 	if f.prepare != nil {
@@ -108,7 +113,7 @@ func try(f fault, run int) (o outcome) {
 	}
 	if !must(path.Match(expected, first)) {
 		o.problem = fmt.Sprintf("expected %q first, got %s", expected, output)
-		o.isDisturbed = isSlowdown(first) && wasOverloadedSince(created)
+		o.namesSlowdown = isSlowdown(first)
 	}
 	return o
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // With -quick, a fault needs three right runs, one for each victim, and three more for each wrong one. The third wrong run fails it.
-// A rule that is right half of the time then fails 84% of the tests, and one that is always wrong about one victim fails them all.
+// A rule that is right half of the time then fails 84% of the undisturbed tests, and one that is always wrong about one victim fails them all.
 // One that is right 19 times of 20 fails 1%.
 const (
 	rightPerWrong = 3
@@ -20,10 +20,11 @@ const (
 )
 
 type outcome struct {
-	problem string
-	// The machine was overloaded, and the doctor named that real fault before the injected one.
-	isDisturbed bool
-	took        time.Duration
+	problem       string
+	wasOverloaded bool
+	// The doctor named a slowdown before the injected fault.
+	namesSlowdown bool
+	took          time.Duration
 }
 
 type result struct {
@@ -31,28 +32,37 @@ type result struct {
 	// With -quick, a disturbed run is repeated, and does not count among the runs.
 	right, runs, disturbed int
 	longest                time.Duration
+	lastProblem            string
 }
 
 func (r *result) add(name string, o outcome) {
 	r.Lock()
 	defer r.Unlock()
 	r.longest = max(r.longest, o.took)
-	if o.isDisturbed {
+	// A severe overload can cause any finding, but that excuses only one run.
+	isDisturbed := o.problem != "" && o.wasOverloaded && (o.namesSlowdown || r.disturbed == 0)
+	if isDisturbed {
 		r.disturbed++
 	}
-	if !o.isDisturbed || !*quick {
+	if !isDisturbed || !*quick {
 		r.runs++
 	}
 	if o.problem == "" {
 		r.right++
 	} else {
+		r.lastProblem = o.problem
 		fmt.Fprintf(os.Stderr, "%s: %s\n", name, o.problem)
 	}
 }
 
 func (r *result) passesQuickly() bool { return r.right >= rightPerWrong*(r.runs-r.right+1) }
 
-func (r *result) failsQuickly() bool { return r.runs-r.right > maxWrong || r.disturbed > maxDisturbed }
+// repeat runs a fault until -quick has a verdict, or more runs were disturbed than are tolerated.
+func (r *result) repeat(f fault, tolerated int) {
+	for !r.passesQuickly() && r.runs-r.right <= maxWrong && r.disturbed <= tolerated {
+		r.add(f.name, try(f, r.runs))
+	}
+}
 
 func (r *result) hasPassed() bool {
 	if *quick {
