@@ -173,3 +173,34 @@ async fn a_late_member_of_a_restored_cluster_receives_its_keys() {
     cluster.restart(2);
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
 }
+
+#[tokio::test]
+async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = database_with_key(dir.path()).await;
+    let flags = [("initial-cluster-token", "restored"), ("snapshot-catchup-entries", "20")];
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &flags.map(|(name, value)| (name, value.to_owned())));
+    (0..3).for_each(|index| add_flag(&mut cluster, index, "--auto-join=false"));
+    (0..3).for_each(|index| cluster.restart(index));
+    cluster.put(2, "key", "before the restore").await;
+    (0..3).rev().for_each(|index| cluster.kill(index));
+
+    let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
+    for index in [0, 1] {
+        fs::remove_dir_all(&cluster.specs[index].data).unwrap();
+        let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
+        restore(&disk(), &options, log::nowhere).unwrap();
+        cluster.restart(index);
+    }
+    for _ in 0..120 {
+        cluster.put(0, "other", "value").await;
+    }
+    // A later process must know as much as the first.
+    (0..2).for_each(|index| cluster.kill(index));
+    start_first_two(&mut cluster).await;
+    cluster.restart(2);
+    wait_for_line(&cluster, 2, "applying snapshot").await;
+    assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+    cluster.wait_for_convergence().await;
+}

@@ -11,6 +11,7 @@ use api::MemberId;
 use api::pb::raftpb::Entry;
 use api::raft_logger::{Level, Logger};
 
+use super::entries::Position;
 use super::{Effect, Effects, Replicator, WalRead};
 
 /// Entries of up to this multiple of the database's size are sent. It exceeds what the leader keeps for an absent
@@ -23,15 +24,13 @@ const MARGIN_FACTOR: u64 = 16;
 const BOOTSTRAP_TERM: u64 = 1;
 
 const IS_EMPTY: &str = "it has no data";
-const MAY_PREDATE_RESTORE: &str = "its data may be from before the restore";
+const MAY_PREDATE_RESTORE: &str = "it has never followed this cluster, so its data may be from before a restore";
 const NOT_IN_WAL: &str = "the WAL lacks the entries that it has missed";
 const TOO_LARGE: &str = "the entries that it has missed are much larger than the database";
 
 pub(super) struct CatchUp {
     is_enabled: bool,
     keeps_wal: bool,
-    /// This process has started on the snapshot that a restore wrote.
-    pub is_restored: bool,
     /// The last purge may have spared segments for a member.
     pub has_kept_wal: bool,
     attempts: BTreeMap<u64, Attempt>,
@@ -58,11 +57,10 @@ struct Scan {
 }
 
 impl CatchUp {
-    pub fn disabled(logger: Arc<dyn Logger>, snapshot_term: u64) -> CatchUp {
+    pub fn disabled(logger: Arc<dyn Logger>) -> CatchUp {
         CatchUp {
             is_enabled: false,
             keeps_wal: false,
-            is_restored: snapshot_term == BOOTSTRAP_TERM,
             has_kept_wal: false,
             attempts: BTreeMap::new(),
             scan: None,
@@ -94,13 +92,13 @@ impl CatchUp {
 }
 
 impl Scan {
-    /// Returns whether the terms are known up to the position before the Raft log, which has this index and term.
-    fn add(&mut self, entries: &[Entry], (compacted, compacted_term): (u64, u64)) -> Result<bool, &'static str> {
+    /// Returns whether the terms are known up to `compacted`, the position before the Raft log.
+    fn add(&mut self, entries: &[Entry], compacted: Position) -> Result<bool, &'static str> {
         if entries.is_empty() {
             return Err(NOT_IN_WAL);
         }
         for entry in entries {
-            if entry.index() != self.read.from || entry.index() > compacted {
+            if entry.index() != self.read.from || entry.index() > compacted.index {
                 return Err(NOT_IN_WAL);
             }
             self.read.from += 1;
@@ -119,10 +117,10 @@ impl Scan {
                     *left = left.checked_sub(prost::Message::encoded_len(entry) as u64).ok_or(TOO_LARGE)?;
                 }
                 // Terms never decrease, so the remaining entries have this one too.
-                None if entry.term() == compacted_term => return Ok(true),
+                None if entry.term() == compacted.term => return Ok(true),
                 _ => {}
             }
-            if entry.index() == compacted {
+            if entry.index() == compacted.index {
                 return Ok(true);
             }
         }
@@ -195,8 +193,7 @@ impl Replicator {
         if previous == 0 {
             return Err(IS_EMPTY);
         }
-        // A restore can reuse the IDs, the terms and the indexes, so a matching entry does not prove a common history.
-        if self.catch_up.is_restored && self.node.progress().any(|(id, progress)| id == peer && progress.matched == 0) {
+        if self.is_unproven(peer) {
             return Err(MAY_PREDATE_RESTORE);
         }
         let extent = self.progress.wal_extent.lock();
@@ -242,7 +239,11 @@ impl Replicator {
             return;
         }
         let storage = self.node.storage_mut();
-        match scan.add(entries, (storage.compacted(), storage.compacted_term())) {
+        let compacted = Position {
+            index: storage.compacted(),
+            term: storage.compacted_term(),
+        };
+        match scan.add(entries, compacted) {
             Ok(false) => {
                 scan.read.applied = storage.evicted();
                 effects.push(Effect::ReadWal(scan.read));

@@ -24,6 +24,7 @@ use super::retention::Retention;
 use super::retry::Attempts;
 use super::start::{Intervals, check, initial_storage};
 use super::storage::LogStorage;
+use super::unproven::Unproven;
 use super::wal_writes::WalWrites;
 use super::{Effect, Effects, Input, Proposal, Refusal, ReplicationStatus, Start, StartError};
 use crate::admission::FairQueue;
@@ -83,6 +84,7 @@ pub struct Replicator {
     pub(super) retention: Retention,
     pub(super) backfill: Option<Backfill>,
     pub(super) catch_up: CatchUp,
+    pub(super) unproven: Unproven,
     pub(super) ticks: u64,
     pub(super) intervals: Intervals,
     pub(super) ids: Arc<RequestIds>,
@@ -149,7 +151,8 @@ impl Replicator {
             has_fast_forwarded: false,
             retention: Retention::new(start.catch_up_entries, start.catch_up_bytes),
             backfill: None,
-            catch_up: CatchUp::disabled(start.logger, snapshot_term.0),
+            catch_up: CatchUp::disabled(start.logger),
+            unproven: Unproven::default(),
             ticks: 0,
             intervals,
             ids: start.ids,
@@ -260,6 +263,7 @@ impl Replicator {
         effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.tick_retention(effects);
         self.tick_backfill(effects);
+        self.tick_unproven();
     }
 
     /// Whether this member was removed or is shutting down, so that clients must use another one.

@@ -91,6 +91,7 @@ impl Replicator {
             self.first_commit_in_term = None;
             self.reads.require_apply();
             self.early.role_changed();
+            self.drop_publications();
         }
         self.role = state.role;
         if state.lead == self.leader {

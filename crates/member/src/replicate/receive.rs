@@ -47,7 +47,7 @@ impl Replicator {
             self.early.note(&message);
         }
         match kind {
-            Some(MessageType::MsgProp) => return self.receive_proposal(message, effects),
+            Some(MessageType::MsgProp) => return self.receive_or_hold_proposal(message, effects),
             Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap)
                 if self.follows_another(&message) =>
             {
@@ -75,6 +75,7 @@ impl Replicator {
             }
             Ok(()) => {}
         }
+        self.release_publication(from, effects);
         // The messages that reset Raft's election timer.
         if matches!(kind, Some(MessageType::MsgApp | MessageType::MsgHeartbeat | MessageType::MsgSnap))
             && term == self.term()
@@ -84,7 +85,7 @@ impl Replicator {
     }
 
     /// Handles the proposals that a peer has forwarded.
-    fn receive_proposal(&mut self, mut message: Message, effects: &mut Effects) {
+    pub(super) fn receive_proposal(&mut self, mut message: Message, effects: &mut Effects) {
         let from = message.from();
         if message.entries.iter().any(|entry| entry_kind(entry).is_none()) {
             // The entry would be committed, and then crash every member.
@@ -198,9 +199,10 @@ impl Replicator {
 fn divergence_advice(error: StepError, member: MemberId) -> String {
     format!(
         "{error}. This member and its leader do not agree on what the cluster has committed: a disk has lost data or \
-         was rolled back. Delete nothing: keep a copy of each member's data directory, since one of them may hold \
-         writes that the others have lost. To continue with the other members' data, remove this member (etcdctl \
-         member remove {member}), add it again (etcdctl member add), and start it with \
+         was rolled back, or this member has missed a restore. Delete nothing: keep a copy of each member's data \
+         directory, since one of them may hold writes that the others have lost. To continue with the other members' \
+         data, as after a restore, remove this member (etcdctl member remove {member}), add it again (etcdctl member \
+         add), and start it with \
          --initial-cluster-state=existing and a new, empty data directory. To continue with this member's data, stop \
          the others, start it with --force-new-cluster, and add them again in the same way"
     )

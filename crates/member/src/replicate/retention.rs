@@ -164,6 +164,14 @@ impl Replicator {
         !self.retention.snapshots_in_flight.is_empty() || self.ticks < self.retention.keep_until_tick
     }
 
+    /// Keeps `--snapshot-catchup-entries` entries before this index, unless a follower is catching up.
+    pub(super) fn shorten_log(&mut self, index: u64) {
+        if !self.keeps_log() {
+            let last_dropped = index.saturating_sub(self.retention.catch_up_entries);
+            self.node.storage_mut().compact(last_dropped);
+        }
+    }
+
     pub(super) fn snapshot_sent(&mut self, member: MemberId, received: bool, effects: &mut Effects) {
         let in_flight = &mut self.retention.snapshots_in_flight;
         if let Some(ended) = in_flight.iter().position(|receiver| *receiver == member.0) {
@@ -200,10 +208,7 @@ impl Replicator {
             // finds, and the WAL has no entries between this index and that one.
             return;
         }
-        if !self.keeps_log() {
-            let last_dropped = index.saturating_sub(self.retention.catch_up_entries);
-            self.node.storage_mut().compact(last_dropped);
-        }
+        self.shorten_log(index);
         effects.extend(self.wal_writes.flush_hard_state().map(Effect::Append));
         self.progress.set_snapshot_index(index);
         effects.push(Effect::RecordSnapshot(record));

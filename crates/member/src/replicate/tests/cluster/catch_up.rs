@@ -116,18 +116,58 @@ fn a_member_without_an_entry_of_an_elected_leader_needs_a_snapshot() {
     assert_eq!((come_back(&mut cluster), cluster.snapshots_sent), (1, 1));
 }
 
+/// The absent member is an initial one, and has not followed the current leader.
+fn with_absent_initial_member(client_urls: Vec<String>) -> TestCluster {
+    let mut cluster = miss_writes(led_by(LEADER), LARGE);
+    transfer(&mut cluster, LEADER, 1);
+    transfer(&mut cluster, 1, LEADER);
+    let member = crate::cluster::Member {
+        id: ABSENT as u64 + 1,
+        name: "absent".to_owned(),
+        client_urls,
+        ..Default::default()
+    };
+    let membership = crate::cluster::Cluster::new(api::ClusterId(1), MemberId(1), Default::default());
+    membership.update(|state| state.members.insert(member.id, member));
+    cluster.members[LEADER].observe_membership(membership);
+    cluster.tick();
+    cluster
+}
+
 #[test]
-fn after_a_restore_a_member_that_has_not_followed_this_leader_needs_a_snapshot() {
-    for has_followed in [true, false] {
-        let mut cluster = miss_writes(led_by(LEADER), LARGE);
-        cluster.members[LEADER].catch_up.is_restored = true;
-        if !has_followed {
-            transfer(&mut cluster, LEADER, 1);
-            transfer(&mut cluster, 1, LEADER);
-        }
+fn an_initial_member_that_has_never_followed_needs_a_snapshot() {
+    for (client_urls, snapshots) in [(vec!["http://absent".to_owned()], 0), (Vec::new(), 1)] {
+        let mut cluster = with_absent_initial_member(client_urls);
         come_back(&mut cluster);
-        assert_eq!(cluster.snapshots_sent == 0, has_followed);
+        assert_eq!(cluster.snapshots_sent, snapshots);
     }
+}
+
+#[test]
+fn an_initial_member_publishes_its_urls_only_after_it_has_followed() {
+    let mut cluster = with_absent_initial_member(Vec::new());
+    let (last, term) = (cluster.members[LEADER].node.last_index(), cluster.members[LEADER].term());
+    let message = |kind: raftpb::MessageType| raftpb::Message {
+        r#type: Some(kind as i32),
+        from: Some(ABSENT as u64 + 1),
+        to: Some(LEADER as u64 + 1),
+        ..Default::default()
+    };
+    let mut proposal = message(raftpb::MessageType::MsgProp);
+    proposal.entries.push(raftpb::Entry {
+        data: Some(crate::propose::wrap(
+            &Default::default(),
+            crate::propose::Body::ClusterMemberAttrSet,
+            &[],
+        )),
+        ..Default::default()
+    });
+    cluster.step(LEADER, Input::FromPeer(Box::new(proposal)));
+    assert_eq!(cluster.members[LEADER].node.last_index(), last);
+    let mut accepted = message(raftpb::MessageType::MsgAppResp);
+    (accepted.term, accepted.index) = (Some(term), Some(last));
+    cluster.step(LEADER, Input::FromPeer(Box::new(accepted)));
+    assert_eq!(cluster.members[LEADER].node.last_index(), last + 1);
 }
 
 #[test]
