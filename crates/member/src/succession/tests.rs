@@ -146,6 +146,22 @@ fn nothing_but_a_recovered_voter_stops_an_old_member() {
 }
 
 #[test]
+fn a_successor_without_a_quorum_wins_only_while_its_second_voter_has_not_started() {
+    for (names, stops) in [(&["m1", ""][..], true), (&["m1", "m2"], false), (&["m1", "m2", ""], false)] {
+        let named = |(name, id): (&&str, u64)| Member {
+            name: (*name).to_owned(),
+            ..member(id)
+        };
+        let members = names.iter().zip(11..).map(named).collect();
+        assert_eq!(
+            recovered().stops_if(|it| (it.found.members, it.serves) = (members, false)),
+            stops,
+            "{names:?}"
+        );
+    }
+}
+
+#[test]
 fn the_rivals_are_the_predecessor_and_its_other_successors() {
     for cluster in [Some(OLD), None] {
         let members = predecessor(OLD, 2, &[1, 2, 3]).abandoned;
