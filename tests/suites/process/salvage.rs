@@ -1,8 +1,10 @@
-//! The only member starts with a corrupt value that its previous commit does not have yet.
+//! The only member gets its last writes back from the WAL, on top of its previous commit or of a snapshot.
 
 use std::fs;
 use std::path::Path;
 
+use api::pb::etcdserverpb as pb;
+use prost::Message;
 use testkit::cluster::Cluster;
 use testkit::member::MemberSpec;
 
@@ -61,4 +63,46 @@ async fn without_self_repair_the_only_member_is_quarantined_and_not_salvaged() {
     assert!(read_setting(&cluster, 0).await.unwrap_err().contains("does not match its checksum"));
     wait_for_metric(&cluster, 0, "quorate_quarantined{evidence=\"database\"} 1").await;
     assert!(!cluster.specs[0].data.join("member/snap/db.broken").exists());
+}
+
+/// Follows "Add a WAL to a snapshot" in the recovery guide.
+#[tokio::test]
+async fn recover_adds_the_wal_to_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = MemberSpec::new(dir.path());
+    let mut cluster = Cluster {
+        members: vec![Some(spec.start())],
+        specs: vec![spec],
+        tls: None,
+    };
+    cluster.put(0, "earlier", "kept").await;
+    let client = cluster.client(0).await.unwrap();
+    let (requests, mut chunks) = client.stream(client::path::SNAPSHOT, &http2::Metadata::new(), None).unwrap();
+    requests.send(http2::Encoded::message(&pb::SnapshotRequest {})).await.unwrap();
+    drop(requests);
+    let mut snapshot = Vec::new();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        snapshot.extend(pb::SnapshotResponse::decode(chunk).unwrap().blob);
+    }
+    cluster.put(0, "later", "kept").await;
+    commit_once(&cluster, 0).await;
+    cluster.kill(0);
+
+    let (data, recovered) = (cluster.specs[0].data.clone(), dir.path().join("recovered"));
+    fs::write(data.join("member/snap/db"), snapshot).unwrap();
+    let request = etcdutl::recover::Recover {
+        data_dir: data,
+        compare: Vec::new(),
+        output_dir: Some(recovered.clone()),
+        bump_revision: 1000,
+    };
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    match etcdutl::recover::recover(&disk, &request, etcdutl::log::nowhere) {
+        Ok(_) => cluster.specs[0].data = recovered,
+        Err(refusal) => panic!("{refusal:?}"),
+    }
+    cluster.restart(0);
+    for key in ["earlier", "later"] {
+        assert_eq!(cluster.get(0, key, false).await.as_deref(), Some("kept"));
+    }
 }

@@ -165,6 +165,25 @@ async fn a_mistaken_recovery_with_a_separate_wal_is_undone() {
     cluster.wait_for_convergence().await;
 }
 
+#[tokio::test]
+#[ignore = "needs mount namespaces"]
+async fn needs_mount_a_recovery_puts_its_wal_on_the_volume_at_the_default_path() {
+    if !crate::namespaces::enter("", "") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let in_dir = |command: &str| shell(&format!("cd '{}' && {command}", dir.path().display()));
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    in_dir("mv m0/member/wal volume && mkdir m0/member/wal && mount --bind volume m0/member/wal");
+    recover_in_place(&cluster, 0);
+    in_dir("umount m0/member/wal && mount --bind volume m0/member/wal");
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
+    cluster.kill(0);
+    in_dir("umount m0/member/wal && ls m0/member.lost/snap/db volume/lost/*.wal");
+}
+
 /// The force has rewritten the member's WAL, so it returns as a new member.
 #[tokio::test]
 #[ignore = "long"]

@@ -103,8 +103,13 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         .iter()
         .find_map(|found| found.overview.log.identity)
         .map(|(cluster, _)| cluster);
-    if let Some(successor) = survivors.iter().find(|found| survivor::succeeds(disk, found, cluster)) {
+    let is_foreign = |found: &&Assessment| !ours.iter().any(|own| std::ptr::eq(*own, *found));
+    let mut foreign = survivors.iter().filter(is_foreign);
+    if let Some(successor) = foreign.find(|found| survivor::succeeds(disk, found, cluster, &state)) {
         return Err(refusals::recovered_before(&successor.overview.config, request, options, &report));
+    }
+    if let Some(own) = survivors.first().filter(is_foreign) {
+        return Err(refusals::other_cluster(&own.overview.config, request, options, &report));
     }
     if let Some(choice) = &choice {
         if let Some(reason) = divergence::find(disk, &ours, choice) {

@@ -69,6 +69,18 @@ pub fn recovered_before(successor: &Config, request: &Recover, options: &Options
     ))
 }
 
+pub fn other_cluster(own: &Config, request: &Recover, options: &Options, report: &str) -> Failure {
+    let text = format!(
+        "{} belongs to another cluster than the compared directories",
+        own.data_dir.display()
+    );
+    Failure::new(text).advise(format!(
+        "{report}It may have writes that they lack, as after a restore. To give those up, make one of the others the \
+         --data-dir. To keep them, run:{}",
+        alone(own, request, options)
+    ))
+}
+
 pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options: &Options, report: &str) -> Failure {
     let mut plans: Vec<Plan> = ours.iter().filter_map(|found| Plan::select(&[found])).collect();
     plans.sort_by_key(|plan| Reverse(plan.last.index));

@@ -47,13 +47,24 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     if files::owner(data_dir) != creator {
         commands.push(format!("chown -R --reference={old} {new}"));
     }
+    let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
+    let link = std::fs::read_link(&default_wal).ok();
+    if wal_dir.is_none() && link.is_none() && is_unmovable(&default_wal) {
+        // A volume would move away with `member`, and hide the new WAL at its next mount.
+        let (member, lost) = (shell_path(&member), shell_path(&unused_path(data_dir.join("member.lost"))));
+        commands.push(format!("mkdir {lost}"));
+        commands.push(format!(
+            "find {member} -mindepth 1 -maxdepth 1 ! -name wal -exec mv {{}} {lost} ';'"
+        ));
+        commands.extend(replace_segments(disk, &default_wal, &output.join("member/wal")));
+        commands.extend([format!("mv {new}/member/* {member}"), format!("rmdir {new}/member {new}")]);
+        return commands;
+    }
     if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
         commands.push(format!("mv {old} {}", shell_path(&unused_path(with_suffix(data_dir, ".lost")))));
         commands.push(format!("mv {new} {old}"));
         return commands;
     }
-    let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
-    let link = std::fs::read_link(&default_wal).ok();
     if member.exists() {
         commands.push(format!(
             "mv {} {}",
@@ -64,19 +75,21 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     commands.push(format!("mv {} {}", shell_path(&output.join("member")), shell_path(&member)));
     commands.push(format!("rmdir {new}"));
     if let Some(wal_dir) = wal_dir {
-        // Its files move, because the directory is usually a mount point.
-        let (wal, lost) = (shell_path(wal_dir), shell_path(&unused_path(wal_dir.join("lost"))));
-        let files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
-        if files
-            .into_iter()
-            .any(|file| file.path().extension().is_some_and(|extension| extension == "wal"))
-        {
-            commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
-        }
-        commands.push(format!("mv {}/*.wal {wal}", shell_path(&default_wal)));
-        commands.push(format!("rm -r {}", shell_path(&default_wal)));
+        commands.extend(replace_segments(disk, wal_dir, &default_wal));
         commands.extend(link.map(|link| format!("ln -s {} {}", shell_path(&link), shell_path(&default_wal))));
     }
+    commands
+}
+
+/// The files move, because `wal_dir` is usually a mount point.
+fn replace_segments(disk: &DynDisk, wal_dir: &Path, new: &Path) -> Vec<String> {
+    let (wal, new, mut commands) = (shell_path(wal_dir), shell_path(new), Vec::new());
+    let lost = shell_path(&assessment::unused_path(disk, &wal_dir.join("lost")));
+    let mut files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
+    if files.any(|file| file.path().extension().is_some_and(|extension| extension == "wal")) {
+        commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
+    }
+    commands.extend([format!("mv {new}/*.wal {wal}"), format!("rm -r {new}")]);
     commands
 }
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
+use member::cluster::State;
 use member::internal::assessment::Assessment;
-use member::internal::succession::Files;
+use member::internal::succession::{Files, Predecessor};
 use prost::Message;
 use world::DynDisk;
 
@@ -58,14 +59,15 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
     Assessment::read(disk, &config).map_err(failure)
 }
 
-/// Whether this directory belongs to another cluster, which was recovered from `cluster` and has had a leader since.
-pub fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>) -> bool {
+/// Whether this directory of another cluster was recovered from `cluster`, and may have had a leader since.
+pub fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, state: &State) -> bool {
     let (log, files) = (&found.overview.log, Files::new(disk, &found.overview.config.member_dir()));
-    let (Some(cluster), Ok(Some(lineage))) = (cluster, files.lineage()) else {
-        return false;
+    let Ok(Some(lineage)) = files.lineage() else { return false };
+    let is_predecessor = |it: &Predecessor| match it.cluster.zip(cluster) {
+        Some((recorded, cluster)) => recorded == cluster.0,
+        None => state.members.contains_key(&it.member),
     };
-    let is_other = log.identity.is_some_and(|(own, _)| own != cluster);
-    is_other && log.last.term > 1 && lineage.predecessors.iter().any(|it| it.cluster == Some(cluster.0))
+    (log.last.term > 1 || !log.has_end) && lineage.predecessors.iter().any(is_predecessor)
 }
 
 pub fn failure(error: OpenError) -> Failure {

@@ -118,3 +118,21 @@ fn a_database_that_is_ahead_of_every_wal_gets_a_warning() {
     drop((backend, committer));
     assert!(warns());
 }
+
+#[test]
+fn a_later_cluster_without_its_wal_is_not_ignored_for_the_old_directories() {
+    let (cluster, restored) = (Cluster::new(3, "a"), Cluster::new(3, "b"));
+    cluster.recover(&[0]).unwrap();
+    fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+    assert_refused(cluster.recover(&[1, 2, 3]), &["nothing is lost"]);
+    for dir in [cluster.dir(3), restored.dir(0)] {
+        fs::remove_dir_all(dir.join("member/wal")).unwrap();
+    }
+    for order in [[3, 1, 2], [1, 2, 3]] {
+        assert_refused(cluster.recover(&order), &["m3 was already recovered"]);
+    }
+    let command = format!("etcdutl recover --data-dir={} --output-dir", restored.dir(0).display());
+    let result = cluster.recover_from(vec![restored.dir(0), cluster.dir(1), cluster.dir(2)]);
+    assert_refused(result, &["belongs to another cluster", &command]);
+    restored.recover(&[0]).unwrap();
+}
