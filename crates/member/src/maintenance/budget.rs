@@ -8,12 +8,15 @@
 //!
 //! - While the member serves requests, the routine jobs together work for at most a quarter of the time, unless a slice
 //!   stalls for more than a third of [`MAX_PAUSE`].
-//! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`].
+//! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`]. A hurried job does not use up
+//!   the others' share, because a backup that crawls keeps its view, which makes the database grow.
 
 use std::time::Duration;
 
 /// One stalled slice says little about the next.
 pub const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// Shorter slices are charged together, because timers are too coarse for their pauses.
+pub const MIN_CHARGE: Duration = Duration::from_millis(4);
 /// A member without requests for this long is idle.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
@@ -55,7 +58,7 @@ impl Budget {
             self.serves_until = now + IDLE_AFTER;
         }
         let is_serving = now < self.serves_until;
-        if is_serving {
+        if is_serving && urgency != Urgency::Hurried {
             let began = now.saturating_sub(took);
             self.paid_at = (self.paid_at.max(began) + 4 * took).min(now + MAX_PAUSE);
         }
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hurried_job_comes_first_and_starves_no_other() {
-        assert_eq!(shares([Urgency::Hurried, Urgency::Routine, Urgency::Deferrable], true), [80, 1, 1]);
+    fn a_hurried_job_leaves_the_routine_jobs_their_share() {
+        assert_eq!(shares([Urgency::Hurried, Urgency::Routine], true), [80, 25]);
     }
 }

@@ -6,14 +6,11 @@ use std::time::{Duration, Instant};
 use api::Status;
 use backend::internal::VerifiedImage;
 use backend::{BackendError, Digest, ReadView};
-use member::internal::budget::Urgency;
+use member::internal::budget::{MIN_CHARGE, Urgency};
 use parking_lot::Mutex;
 
 use super::Node;
 use crate::queues::Client;
-
-/// Shorter work is charged together, because timers are too coarse for its pauses.
-const MIN_CHARGE: Duration = Duration::from_millis(8);
 
 struct Pace {
     urgency: Urgency,

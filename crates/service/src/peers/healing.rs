@@ -208,7 +208,7 @@ impl Healing {
             .ok_or_else(|| format!("{receiver} is not a member"))?;
         self.node.commit().await.map_err(text)?;
         let node = self.node.clone();
-        let taken = self.node.pools().reads.run(Client::Itself, move || Outgoing::take(node.backend()));
+        let taken = self.node.read_cold(Client::Itself, move || Outgoing::take(node.backend()));
         let outgoing = taken.await.map_err(text)?.map_err(|error| error.to_string())?;
         let image = DatabaseCopy::new(&self.node, outgoing.view(), Urgency::Hurried);
         let context = Outgoing::context(image.prepare(Client::Itself).await.map_err(text)?);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use backend::internal::ReclaimReads;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use member::internal::budget::Urgency;
+use member::internal::budget::{MIN_CHARGE, Urgency};
 
 use crate::node::Node;
 use crate::queues::spawn;
@@ -44,8 +44,6 @@ impl Helpers {
 }
 
 fn load(node: &Node, job: Load, stopped: &Receiver<()>) {
-    /// A slice that is faster has found its pages cached, and is charged with the next.
-    const MIN_CHARGE: Duration = Duration::from_millis(2);
     let mut started = Instant::now();
     job.reads.load(&mut || {
         if started.elapsed() >= MIN_CHARGE {
