@@ -181,7 +181,7 @@ stage_faults() {
 stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
 stage_monitoring() { tests/suites/monitoring/run "$tool/etcd-failpoints"; }
 
-stage raft-scripts default idle "Go raft's test scripts, from its module" "test-build" "" "$rust go"
+stage raft-scripts default idle "Go raft's test scripts and bbolt's check, from their modules" "test-build" "" "$rust go"
 stage_raft_scripts() { filtered_tests --test integration -- --ignored needs_go_; }
 
 stage shared-tests default idle "Rust tests that read the shared directory" "test-build" "shared" "$rust"
@@ -393,7 +393,7 @@ stage_doctor() {
   local ours=$bin
   # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
   [[ $tier != release ]] || ours=$PWD/target/dist
-  timeout 600 "$tool/doctor" -ours "$ours" -go "$go37" -quick -parallel 8
+  timeout 900 "$tool/doctor" -ours "$ours" -go "$go37" -quick -parallel 6
   timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -quick -on-etcd slow-disk one-way-link dead-member unequal-flags
 }
 

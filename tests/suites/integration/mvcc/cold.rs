@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use api::pb::etcdserverpb as pb;
@@ -318,6 +319,31 @@ fn write_randomly(member: &mut Member, rng: &mut SplitMix, leases: &[i64]) {
 
 #[test]
 fn cold_compactions_beside_writes_and_defragmentation_keep_every_page_and_size_exact() {
+    compact_randomly(|_| {});
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn needs_go_bbolt_accepts_the_files_of_cold_compactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bbolt, file) = (dir.path().join("bbolt"), dir.path().join("db"));
+    let run = |command: &mut Command| {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../harness/reference");
+    run(Command::new("go")
+        .args(["-C", module, "build", "-o"])
+        .arg(&bbolt)
+        .arg("go.etcd.io/bbolt/cmd/bbolt"));
+    compact_randomly(|member| {
+        std::fs::write(&file, member.disk.read_file(Path::new(DB)).unwrap()).unwrap();
+        run(Command::new(&bbolt).arg("check").arg(&file));
+    });
+}
+
+/// Calls `judge` after each compaction.
+fn compact_randomly(judge: impl Fn(&Member)) {
     let summary = |member: &Member| {
         let space = member.store.space(b"/", |name| name.escape_ascii().to_string());
         (member.backend.live_size(), space, member.store.hash_kv(0).unwrap().hash)
@@ -341,6 +367,7 @@ fn cold_compactions_beside_writes_and_defragmentation_keep_every_page_and_size_e
             }
             member.committer.commit().unwrap();
             member.backend.view().verify().unwrap();
+            judge(&member);
             // A start counts the used pages and the sizes from the file itself.
             let before = summary(&member);
             member = open(member.disk.kill());
