@@ -22,7 +22,7 @@ type transferCounts struct{ Requests, Bytes int }
 
 type driveCounts struct {
 	Read, Written transferCounts
-	// The time by which the host's own disk and CPU have delayed responses beyond the model.
+	// The time by which the host has delayed responses beyond the model.
 	Responses                int
 	TotalDelay, LongestDelay time.Duration
 	CPUSeconds               float64

@@ -34,21 +34,22 @@ func TestDriveQueue(t *testing.T) {
 }
 
 func TestImageKeepsDataAndReusesSpace(t *testing.T) {
-	const size = 6 * extentBytes
-	image, want, got := newImage(t.TempDir(), size), make([]byte, size), make([]byte, size)
+	const size = 400 * pageBytes
+	image, want, got := newImage(size), make([]byte, size), make([]byte, size)
 	random := rand.New(rand.NewPCG(1, 2))
 	for step := range 250 {
 		offset := random.IntN(size)
 		part := want[offset:][:random.IntN(size-offset)]
 		if step%2 == 0 {
 			clear(part)
-			noError(image.discard(uint64(offset), len(part)))
+			image.discard(uint64(offset), uint64(len(part)))
 		} else {
 			copy(part, bytes.Repeat([]byte{byte(step), 1, 2}, len(part)/3))
-			noError(image.write(uint64(offset), part))
+			image.write(uint64(offset), part)
 		}
-		noError(image.read(0, got))
-		if !bytes.Equal(got, want) || must(image.file.Stat()).Size() > size {
+		image.read(0, got[:offset])
+		image.read(uint64(offset), got[offset:])
+		if !bytes.Equal(got, want) || image.used*lineBytes > size*3/2 {
 			t.Fatalf("the image differs or has grown after step %d", step)
 		}
 	}

@@ -88,20 +88,16 @@ func (s *driveServer) handle(request []byte) {
 	switch header.Opcode {
 	case opRead:
 		in := *decode[fuse.ReadIn](request)
-		// The host's disk works while the request waits.
-		noError(s.image.prefetch(in.Offset, int(in.Size)))
 		s.waiting = append(s.waiting, waitingTransfer{in, s.enqueue(now, &s.counts.Read, in.Offset, int(in.Size))})
 	case opWrite:
 		in := *decode[fuse.ReadIn](request)
-		if err := s.image.write(in.Offset, request[unsafe.Sizeof(in):]); err != nil {
-			s.respond(in.Unique, nil, err)
-			return
-		}
+		s.image.write(in.Offset, request[unsafe.Sizeof(in):])
 		s.waiting = append(s.waiting, waitingTransfer{in, s.enqueue(now, &s.counts.Written, in.Offset, int(in.Size))})
 	case opFallocate:
 		// A loop device uses this only to discard a range, or to zero it.
 		in := decode[fuse.FallocateIn](request)
-		s.respond(in.Unique, nil, s.image.discard(in.Offset, int(in.Length)))
+		s.image.discard(in.Offset, in.Length)
+		reply(nil)
 		s.countResponse(now)
 	case opInit:
 		reply(encode(fuse.InitOut{
@@ -124,7 +120,8 @@ func (s *driveServer) handle(request []byte) {
 
 func (s *driveServer) complete(t waitingTransfer) {
 	if t.Opcode == opRead {
-		s.respond(t.Unique, s.buffer[:t.Size], s.image.read(t.Offset, s.buffer[:t.Size]))
+		s.image.read(t.Offset, s.buffer[:t.Size])
+		s.respond(t.Unique, s.buffer[:t.Size], nil)
 	} else {
 		s.respond(t.Unique, encode(fuse.WriteOut{Size: t.Size}), nil)
 	}
@@ -132,9 +129,6 @@ func (s *driveServer) complete(t waitingTransfer) {
 }
 
 func (s *driveServer) respond(request uint64, body []byte, failure error) {
-	if failure != nil {
-		body = nil
-	}
 	header := fuse.OutHeader{Unique: request, Status: -int32(fuse.ToStatus(failure))}
 	header.Length = uint32(unsafe.Sizeof(header)) + uint32(len(body))
 	// The kernel forgets its last requests when it releases the file system.

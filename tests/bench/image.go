@@ -1,89 +1,106 @@
 package main
 
 import (
-	"os"
+	"bytes"
+	"math/bits"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-const extentBytes = 256 << 10
+const (
+	lineBytes    = 64
+	linesPerPage = 64
+	pageBytes    = linesPerPage * lineBytes
+)
 
-var zeros [extentBytes]byte
+var zeroPage [pageBytes]byte
 
-// An image holds a drive's data in a file that grows only to the peak of what is in use. It reuses discarded extents, because
-// punching a hole for a purged WAL segment would stall the drive for 100 ms.
+// An image holds a drive's data in memory, because the host's disk stalls for longer than the latencies that are measured. It omits
+// each line of zeros, so a database of blank values takes a small part of its size.
 type image struct {
-	file *os.File
-	// Positions in the file, by the extent's number on the drive. Other extents read as zeros.
-	extents map[uint64]int64
-	free    []int64
+	pages []storedPage
+	lines [][lineBytes]byte
+	used  int
+	// The positions of unused runs of lines, by their length.
+	free [linesPerPage + 1][]int
 }
 
-// newImage creates a file without a name, which cannot outlast this process. Its page cache is charged to this process.
-func newImage(dir string, size uint64) *image {
-	file := must(os.OpenFile(dir, unix.O_TMPFILE|os.O_RDWR, 0o600))
-	noError(file.Truncate(int64(size)))
-	noError(unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_RANDOM))
-	return &image{file: file, extents: map[uint64]int64{}}
+type storedPage struct {
+	// A bit for each line that is stored. They follow each other from the position at.
+	present uint64
+	at      int
 }
 
-// eachExtent splits a range of the drive at the borders of extents.
-func eachExtent(offset uint64, bytes int, visit func(extent uint64, within int64, bytes int) error) (err error) {
-	for bytes > 0 && err == nil {
-		n := min(bytes, int(extentBytes-offset%extentBytes))
-		err = visit(offset/extentBytes, int64(offset%extentBytes), n)
-		offset, bytes = offset+uint64(n), bytes-n
+// reserve returns memory that is allocated when it is first used, and that the garbage collector does not count.
+func reserve[T any](count int) []T {
+	size := count * int(unsafe.Sizeof(*new(T)))
+	memory := must(unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE))
+	return unsafe.Slice((*T)(unsafe.Pointer(&memory[0])), count)
+}
+
+func newImage(size int) *image {
+	// The excess is for free runs of lengths that no page needs.
+	return &image{pages: reserve[storedPage](size / pageBytes), lines: reserve[[lineBytes]byte](2 * size / lineBytes)}
+}
+
+func (i *image) load(page *storedPage, data []byte) {
+	clear(data)
+	for rest, at := page.present, page.at; rest != 0; rest, at = rest&(rest-1), at+1 {
+		copy(data[bits.TrailingZeros64(rest)*lineBytes:], i.lines[at][:])
 	}
-	return err
 }
 
-func (i *image) prefetch(offset uint64, bytes int) error {
-	return eachExtent(offset, bytes, func(extent uint64, within int64, n int) error {
-		if at, ok := i.extents[extent]; ok {
-			return unix.Fadvise(int(i.file.Fd()), at+within, int64(n), unix.FADV_WILLNEED)
+func (i *image) store(page *storedPage, data []byte) {
+	if count := bits.OnesCount64(page.present); count > 0 {
+		i.free[count], page.present = append(i.free[count], page.at), 0
+	}
+	if bytes.Equal(data, zeroPage[:]) {
+		return
+	}
+	for line := range linesPerPage {
+		if !bytes.Equal(data[line*lineBytes:][:lineBytes], zeroPage[:lineBytes]) {
+			page.present |= 1 << line
 		}
-		return nil
-	})
+	}
+	count := bits.OnesCount64(page.present)
+	if last := len(i.free[count]) - 1; last >= 0 {
+		page.at, i.free[count] = i.free[count][last], i.free[count][:last]
+	} else {
+		page.at, i.used = i.used, i.used+count
+	}
+	for rest, at := page.present, page.at; rest != 0; rest, at = rest&(rest-1), at+1 {
+		copy(i.lines[at][:], data[bits.TrailingZeros64(rest)*lineBytes:])
+	}
 }
 
-func (i *image) read(offset uint64, data []byte) error {
-	return eachExtent(offset, len(data), func(extent uint64, within int64, n int) (err error) {
-		if at, ok := i.extents[extent]; ok {
-			_, err = i.file.ReadAt(data[:n], at+within)
+func (i *image) read(offset uint64, data []byte) {
+	var whole [pageBytes]byte
+	for len(data) > 0 {
+		i.load(&i.pages[offset/pageBytes], whole[:])
+		n := copy(data, whole[offset%pageBytes:])
+		offset, data = offset+uint64(n), data[n:]
+	}
+}
+
+func (i *image) write(offset uint64, data []byte) {
+	for len(data) > 0 {
+		page, n := &i.pages[offset/pageBytes], min(len(data), int(pageBytes-offset%pageBytes))
+		if n == pageBytes {
+			i.store(page, data[:n])
 		} else {
-			clear(data[:n])
+			var whole [pageBytes]byte
+			i.load(page, whole[:])
+			copy(whole[offset%pageBytes:], data)
+			i.store(page, whole[:])
 		}
-		data = data[n:]
-		return err
-	})
-}
-
-func (i *image) write(offset uint64, data []byte) error {
-	return eachExtent(offset, len(data), func(extent uint64, within int64, n int) error {
-		at, ok := i.extents[extent]
-		if !ok && len(i.free) == 0 {
-			at = int64(len(i.extents)) * extentBytes
-		} else if !ok {
-			at, i.free = i.free[0], i.free[1:]
-			if _, err := i.file.WriteAt(zeros[:], at); err != nil {
-				return err
-			}
-		}
-		_, err := i.file.WriteAt(data[:n], at+within)
-		i.extents[extent], data = at, data[n:]
-		return err
-	})
+		offset, data = offset+uint64(n), data[n:]
+	}
 }
 
 // discard makes a range read as zeros.
-func (i *image) discard(offset uint64, bytes int) error {
-	return eachExtent(offset, bytes, func(extent uint64, within int64, n int) (err error) {
-		if at, ok := i.extents[extent]; ok && n == extentBytes {
-			delete(i.extents, extent)
-			i.free = append(i.free, at)
-		} else if ok {
-			_, err = i.file.WriteAt(zeros[:n], at+within)
-		}
-		return err
-	})
+func (i *image) discard(offset, length uint64) {
+	for end := offset + length; offset < end; offset += pageBytes {
+		i.write(offset, zeroPage[:min(pageBytes, end-offset)])
+	}
 }

@@ -65,7 +65,7 @@ Scenarios, with their default options:
   growth/KIND,size=N,scale=1      the cost of one job of size times scale items; growth alone runs every kind
 
 A volume imitates a cloud disk: reads and writes share its IOPS and bandwidth, and each then takes 1 ms. It needs root, /dev/fuse,
-a loop device and mkfs.ext4, and keeps its data in a sparse file in -dir.
+a loop device and mkfs.ext4. It keeps its data in memory, without the zeros, so nodes and outages then write blank values.
 
 Kinds of growth, with their default size:
   watch-past 1000, watch-past-streams 10     watchers on one stream, or streams, read a history of events=100000

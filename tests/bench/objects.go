@@ -37,6 +37,14 @@ var corpus = sync.OnceValue(func() string {
 	return text.String()
 })
 
+// hasBlankValues is set while a traffic runs on volumes, which store no zeros. Neither server compresses its database, WAL or messages.
+var hasBlankValues bool
+
+var blank = strings.Repeat("\x00", 2<<20)
+
 func podValue(bytes int) string {
+	if hasBlankValues {
+		return blank[:bytes]
+	}
 	return corpus()[rand.IntN(len(corpus())-bytes):][:bytes]
 }

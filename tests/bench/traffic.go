@@ -63,7 +63,9 @@ func newTraffic(r run) *traffic {
 	t := &traffic{workload: newWorkload(nodes, churn, r.number("bytes"), r.seconds("ttl")), period: r.seconds("compact")}
 	values := len(t.pods.slots) + int(2*(t.pods.rate+t.owners.rate)*t.period.Seconds())
 	megabytes := 3000 + values*r.number("bytes")*13/10/1e6
-	r.checkSpace(r.number("members") * megabytes)
+	if !r.has("disk") {
+		r.checkSpace(r.number("members") * megabytes)
+	}
 	r.flags = append(r.flags, largeQuota)
 	if r.has("catch-up") {
 		r.flags = append(r.flags, "--snapshot-catchup-entries="+r.options["catch-up"])
@@ -71,6 +73,8 @@ func newTraffic(r run) *traffic {
 	t.cluster = newCluster(r, r.number("members"))
 	if r.has("disk") {
 		t.mountVolumes(megabytes)
+		hasBlankValues = true
+		t.Cleanup(func() { hasBlankValues = false })
 	}
 	var endpoints []string
 	for _, m := range t.members {

@@ -89,7 +89,7 @@ func shell(script string, arguments ...string) {
 func serveVolume(dir string, megabytes int) {
 	signal.Ignore(unix.SIGPIPE, unix.SIGHUP, unix.SIGTERM)
 	d := &driveServer{size: uint64(megabytes) << 20}
-	d.image = newImage(filepath.Dir(dir), d.size)
+	d.image = newImage(int(d.size))
 	device := dir + ".drive"
 	noError(os.WriteFile(device, nil, 0o600))
 	d.device = must(unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0))
