@@ -44,8 +44,14 @@ struct Rewrites {
 
 impl Rewrites {
     const PAGE_BYTES: u64 = 4096;
-    /// The WAL's syncs also queue after a commit, so the limit does not grow with the file.
-    const LIMIT_BYTES: u64 = 512 << 10;
+    const MIN_LIMIT_BYTES: u64 = 512 << 10;
+    /// The WAL's syncs queue after a commit. This is 16 ms of an ordinary cloud volume.
+    const MAX_LIMIT_BYTES: u64 = 2 << 20;
+
+    /// A small file has no room for the maximum. A large one needs it, or its compaction mostly waits for syncs.
+    fn limit(file_bytes: u64) -> u64 {
+        (file_bytes / 1024).clamp(Rewrites::MIN_LIMIT_BYTES, Rewrites::MAX_LIMIT_BYTES)
+    }
 
     fn keep(&mut self, record: &RecordSum) {
         self.kept_bytes += u64::from(record.len);
@@ -219,6 +225,7 @@ impl CompactJob {
         if std::mem::take(&mut self.needs_commit) {
             self.rewrites = Rewrites::default();
         }
+        let limit = Rewrites::limit(self.core.backend.size());
         for (count, record) in (1..).zip(&records) {
             hasher.add_sum(record);
             if keep.contains(record.at.revision) {
@@ -227,7 +234,7 @@ impl CompactJob {
             } else {
                 obsolete.push(*record);
                 self.rewrites.delete();
-                self.needs_commit = self.rewrites.bytes >= Rewrites::LIMIT_BYTES;
+                self.needs_commit = self.rewrites.bytes >= limit;
             }
             if self.needs_commit || obsolete.len() == self.batch_limit || count == max_records {
                 next = Some(Revision::new(record.at.revision.main, record.at.revision.sub + 1));

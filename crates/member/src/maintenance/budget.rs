@@ -8,7 +8,7 @@
 //!
 //! - While the member serves requests, the routine jobs together work for at most a quarter of the time, unless a slice
 //!   stalls for more than a third of [`MAX_PAUSE`].
-//! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`]. A hurried job does not use up
+//! - No job starves: its pause is fixed when its slice ends, and is at most [`MAX_PAUSE`]. An urgent job does not use up
 //!   the others' share, because a backup that crawls keeps its view, which makes the database grow.
 
 use std::time::Duration;
@@ -25,18 +25,24 @@ pub enum Urgency {
     /// Nothing depends on the job, so it spares even an idle member's disk, which others may share.
     Deferrable,
     Routine,
+    /// The job is too large for the routine share, and works for half of the time.
+    Behind,
     /// A caller or a member waits for the job, or it frees space that is running out.
     Hurried,
 }
 
 impl Urgency {
-    /// A compaction also hurries after half of the `interval` since the one before, so that it ends before the next.
+    /// A compaction must end before the next, which is expected after the `interval` since the one before. It speeds up
+    /// early, because clients notice a hurried job.
     #[must_use]
     pub fn for_compaction(self, is_awaited: bool, elapsed: Duration, interval: Option<Duration>) -> Urgency {
         /// That of Kubernetes.
         const USUAL_INTERVAL: Duration = Duration::from_secs(300);
-        if is_awaited || elapsed > interval.unwrap_or(USUAL_INTERVAL) / 2 {
+        let interval = interval.unwrap_or(USUAL_INTERVAL);
+        if is_awaited || elapsed > interval * 2 / 3 {
             Urgency::Hurried
+        } else if self == Urgency::Routine && elapsed > interval / 5 {
+            Urgency::Behind
         } else {
             self
         }
@@ -58,7 +64,7 @@ impl Budget {
             self.serves_until = now + IDLE_AFTER;
         }
         let is_serving = now < self.serves_until;
-        if is_serving && urgency != Urgency::Hurried {
+        if is_serving && matches!(urgency, Urgency::Deferrable | Urgency::Routine) {
             let began = now.saturating_sub(took);
             self.paid_at = (self.paid_at.max(began) + 4 * took).min(now + MAX_PAUSE);
         }
@@ -67,6 +73,7 @@ impl Budget {
             Urgency::Deferrable => owed.max(9 * took),
             _ if !is_serving => Duration::ZERO,
             Urgency::Routine => owed,
+            Urgency::Behind => took,
             Urgency::Hurried => took / 4,
         };
         pause.min(MAX_PAUSE)
@@ -105,11 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_hurries_for_a_caller_or_after_half_of_its_interval() {
-        let hurries = |is_awaited, slices: u32| {
-            Urgency::Routine.for_compaction(is_awaited, slices * SLICE, Some(10 * SLICE)) == Urgency::Hurried
+    fn a_compaction_speeds_up_for_a_caller_or_as_its_interval_passes() {
+        let share = |is_awaited, slices: u32| {
+            shares(
+                [Urgency::Routine.for_compaction(is_awaited, slices * SLICE, Some(10 * SLICE))],
+                true,
+            )[0]
         };
-        assert_eq!([hurries(false, 4), hurries(true, 4), hurries(false, 6)], [false, true, true]);
+        assert_eq!(
+            [share(false, 1), share(false, 3), share(false, 7), share(true, 1)],
+            [25, 50, 80, 80]
+        );
     }
 
     #[test]
