@@ -167,21 +167,25 @@ async fn a_mistaken_recovery_with_a_separate_wal_is_undone() {
 
 #[tokio::test]
 #[ignore = "needs mount namespaces"]
-async fn needs_mount_a_recovery_puts_its_wal_on_the_volume_at_the_default_path() {
+async fn needs_mount_a_recovery_puts_its_files_on_volumes_within_the_data_directory() {
     if !crate::namespaces::enter("", "") {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let in_dir = |command: &str| shell(&format!("cd '{}' && {command}", dir.path().display()));
-    let mut cluster = start(dir.path(), &[]).await;
-    (0..3).for_each(|index| cluster.kill(index));
-    in_dir("mv m0/member/wal volume && mkdir m0/member/wal && mount --bind volume m0/member/wal");
-    recover_in_place(&cluster, 0);
-    in_dir("umount m0/member/wal && mount --bind volume m0/member/wal");
-    cluster.restart(0);
-    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
-    cluster.kill(0);
-    in_dir("umount m0/member/wal && ls m0/member.lost/snap/db volume/lost/*.wal");
+    for path in ["m0/member", "m0/member/snap", "m0/member/wal"] {
+        let dir = tempfile::tempdir().unwrap();
+        let in_dir = |command: String| shell(&format!("cd '{}' && {command}", dir.path().display()));
+        let mut cluster = start(dir.path(), &[]).await;
+        (0..3).for_each(|index| cluster.kill(index));
+        in_dir(format!("mv {path} volume && mkdir {path} && mount --bind volume {path}"));
+        recover_in_place(&cluster, 0);
+        in_dir(format!("umount {path} && mount --bind volume {path}"));
+        cluster.restart(0);
+        assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
+        cluster.kill(0);
+        in_dir(format!(
+            "umount {path} && ls m0/member.lost/snap/db m0/member.lost/wal/*.wal && ! ls m0.recovered"
+        ));
+    }
 }
 
 /// The force has rewritten the member's WAL, so it returns as a new member.

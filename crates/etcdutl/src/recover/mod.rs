@@ -103,13 +103,18 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         .iter()
         .find_map(|found| found.overview.log.identity)
         .map(|(cluster, _)| cluster);
-    let is_foreign = |found: &&Assessment| !ours.iter().any(|own| std::ptr::eq(*own, *found));
-    let mut foreign = survivors.iter().filter(is_foreign);
-    if let Some(successor) = foreign.find(|found| survivor::succeeds(disk, found, cluster, &state)) {
-        return Err(refusals::recovered_before(&successor.overview.config, request, options, &report));
+    let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
+    let foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
+    if let Some(successor) = foreign.iter().find(|found| survivor::succeeds(disk, found, cluster, &state)) {
+        let reason = "was already recovered from this cluster";
+        return Err(refusals::later_cluster(successor, reason, &foreign, request, options, &report));
     }
-    if let Some(own) = survivors.first().filter(is_foreign) {
-        return Err(refusals::other_cluster(&own.overview.config, request, options, &report));
+    // A member that was added after a recovery has no lineage, and neither has a restored one.
+    let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
+    let is_ahead = |found: &Assessment| ours.iter().all(|own| revision(own) < revision(found));
+    if let Some(later) = foreign.iter().find(|found| !is_ours(&survivors[0]) || is_ahead(found)) {
+        let reason = "belongs to another cluster, which may be the later one";
+        return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
     if let Some(choice) = &choice {
         if let Some(reason) = divergence::find(disk, &ours, choice) {

@@ -45,39 +45,41 @@ pub fn command(request: &Recover, options: &Options) -> String {
     text
 }
 
-/// A line with the command for only this directory.
-fn alone(config: &Config, request: &Recover, options: &Options) -> String {
+/// A line with the command for only these directories.
+fn only(config: &Config, others: &[&Config], request: &Recover, options: &Options) -> String {
     let request = Recover {
         data_dir: config.data_dir.clone(),
-        compare: Vec::new(),
+        compare: others.iter().map(|other| other.data_dir.clone()).collect(),
         ..request.clone()
     };
-    let options = Options {
+    let mut options = Options {
         wal_dir: config.wal_dir.clone(),
         compare_wal_dirs: Vec::new(),
         name: None,
         ..options.clone()
     };
+    if others.iter().any(|other| other.wal_dir.is_some()) {
+        options.compare_wal_dirs = others.iter().map(|other| other.wal_dir()).collect();
+    }
     format!("\n  {}", command(&request, &options))
 }
 
-pub fn recovered_before(successor: &Config, request: &Recover, options: &Options, report: &str) -> Failure {
-    Failure::new(format!("{} was already recovered from this cluster", successor.data_dir.display())).advise(format!(
-        "{report}Only it has the writes since that recovery. To give them up, leave it out. To keep them, start its \
-         cluster; if that has no quorum either, run:{}",
-        alone(successor, request, options)
-    ))
-}
-
-pub fn other_cluster(own: &Config, request: &Recover, options: &Options, report: &str) -> Failure {
-    let text = format!(
-        "{} belongs to another cluster than the compared directories",
-        own.data_dir.display()
-    );
-    Failure::new(text).advise(format!(
-        "{report}It may have writes that they lack, as after a restore. To give those up, make one of the others the \
-         --data-dir. To keep them, run:{}",
-        alone(own, request, options)
+/// `later` is one of the `foreign` directories, which the recovery would ignore.
+pub fn later_cluster(
+    later: &Assessment,
+    reason: &str,
+    foreign: &[&Assessment],
+    request: &Recover,
+    options: &Options,
+    report: &str,
+) -> Failure {
+    let later = &later.overview.config;
+    let others = foreign.iter().map(|found| &found.overview.config);
+    let others: Vec<&Config> = others.filter(|other| other.data_dir != later.data_dir).collect();
+    Failure::new(format!("{} {reason}", later.data_dir.display())).advise(format!(
+        "{report}Its cluster may have writes that the other directories lack. To give them up, leave its directories \
+         out. To keep them, start its cluster; if that has no quorum either, run:{}",
+        only(later, &others, request, options)
     ))
 }
 
@@ -88,7 +90,7 @@ pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options:
         "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
          directory, then recover from the one whose revision shows the data that you want. They are sorted by Raft index, \
          the highest first:{}",
-        plans.iter().map(|plan| alone(&plan.owner, request, options)).collect::<String>()
+        plans.iter().map(|plan| only(&plan.owner, &[], request, options)).collect::<String>()
     ))
 }
 

@@ -49,15 +49,12 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     }
     let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
     let link = std::fs::read_link(&default_wal).ok();
-    if wal_dir.is_none() && link.is_none() && is_unmovable(&default_wal) {
-        // A volume would move away with `member`, and hide the new WAL at its next mount.
-        let (member, lost) = (shell_path(&member), shell_path(&unused_path(data_dir.join("member.lost"))));
-        commands.push(format!("mkdir {lost}"));
-        commands.push(format!(
-            "find {member} -mindepth 1 -maxdepth 1 ! -name wal -exec mv {{}} {lost} ';'"
-        ));
-        commands.extend(replace_segments(disk, &default_wal, &output.join("member/wal")));
-        commands.extend([format!("mv {new}/member/* {member}"), format!("rmdir {new}/member {new}")]);
+    // A volume would move away with its parent, and hide the recovered files at its next mount.
+    let has_volume = [&member, &member.join("snap")].into_iter().any(|dir| is_unmovable(dir))
+        || (link.is_none() && is_unmovable(&default_wal));
+    if has_volume {
+        let lost = unused_path(data_dir.join("member.lost"));
+        commands.extend(replace_contents(&member, wal_dir.unwrap_or(&default_wal), &lost, output));
         return commands;
     }
     if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
@@ -75,21 +72,42 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     commands.push(format!("mv {} {}", shell_path(&output.join("member")), shell_path(&member)));
     commands.push(format!("rmdir {new}"));
     if let Some(wal_dir) = wal_dir {
-        commands.extend(replace_segments(disk, wal_dir, &default_wal));
+        // Its files move, because the directory is usually a mount point.
+        let (wal, lost) = (shell_path(wal_dir), shell_path(&unused_path(wal_dir.join("lost"))));
+        let files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
+        if files
+            .into_iter()
+            .any(|file| file.path().extension().is_some_and(|extension| extension == "wal"))
+        {
+            commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
+        }
+        commands.push(format!("mv {}/*.wal {wal}", shell_path(&default_wal)));
+        commands.push(format!("rm -r {}", shell_path(&default_wal)));
         commands.extend(link.map(|link| format!("ln -s {} {}", shell_path(&link), shell_path(&default_wal))));
     }
     commands
 }
 
-/// The files move, because `wal_dir` is usually a mount point.
-fn replace_segments(disk: &DynDisk, wal_dir: &Path, new: &Path) -> Vec<String> {
-    let (wal, new, mut commands) = (shell_path(wal_dir), shell_path(new), Vec::new());
-    let lost = shell_path(&assessment::unused_path(disk, &wal_dir.join("lost")));
-    let mut files = std::fs::read_dir(wal_dir).into_iter().flatten().flatten();
-    if files.any(|file| file.path().extension().is_some_and(|extension| extension == "wal")) {
-        commands.extend([format!("mkdir {lost}"), format!("mv {wal}/*.wal {lost}")]);
+/// Leaves the member's directories in place. Their files move to `lost`, and the recovered ones take their place.
+fn replace_contents(member: &Path, wal_dir: &Path, lost: &Path, output: &Path) -> Vec<String> {
+    const SIDE_FILES: &str = "! -name wal ! -name snap ! -name lost+found";
+    let (snap_dir, new) = (member.join("snap"), output.join("member"));
+    let parts = [
+        ("wal", wal_dir, "-name '*.wal'"),
+        ("snap", &snap_dir, "! -type d"),
+        ("", member, SIDE_FILES),
+    ];
+    let mut commands = vec![format!("mkdir {}", shell_path(lost))];
+    for (name, dir, filter) in parts {
+        let [own, lost, new] = [dir, &lost.join(name), &new.join(name)].map(shell_path);
+        let move_files = |from, to| format!("find -H {from} -mindepth 1 -maxdepth 1 {filter} -exec mv -t {to} {{}} +");
+        commands.push(match dir.exists() {
+            // The second move would overwrite a file for which the first had no room.
+            true => format!("mkdir -p {lost} && {} && {}", move_files(&own, &lost), move_files(&new, &own)),
+            false => format!("mv {new} {own}"),
+        });
     }
-    commands.extend([format!("mv {new}/*.wal {wal}"), format!("rm -r {new}")]);
+    commands.push(format!("find {} -type d -empty -delete", shell_path(output)));
     commands
 }
 

@@ -61,7 +61,8 @@ impl Observer<'_> {
         let is_at_own_url = listed(responder).is_some_and(|member| member.peer_urls.contains(url));
         // A successor has no quorum from the addition of its second voter until that one starts. That is just when the
         // old hosts are powered on again.
-        let awaits_second_voter = found.members.len() == 2 && found.members.iter().any(|it| !it.is_started());
+        let voters: Vec<&Member> = found.members.iter().filter(|member| !member.is_learner).collect();
+        let awaits_second_voter = voters.len() == 2 && voters.iter().any(|it| !it.is_started());
         let serves_without_this = (status.is_current || awaits_second_voter) && listed(self.member).is_none();
         if !(self.is_fellow_voter(&suspect.address) && is_at_own_url && serves_without_this) {
             return false;

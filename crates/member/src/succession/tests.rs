@@ -147,9 +147,15 @@ fn nothing_but_a_recovered_voter_stops_an_old_member() {
 
 #[test]
 fn a_successor_without_a_quorum_wins_only_while_its_second_voter_has_not_started() {
-    for (names, stops) in [(&["m1", ""][..], true), (&["m1", "m2"], false), (&["m1", "m2", ""], false)] {
+    for (names, stops) in [
+        (&["m1", ""][..], true),
+        (&["m1", "learner", ""], true),
+        (&["m1", "m2"], false),
+        (&["m1", "m2", ""], false),
+    ] {
         let named = |(name, id): (&&str, u64)| Member {
             name: (*name).to_owned(),
+            is_learner: *name == "learner",
             ..member(id)
         };
         let members = names.iter().zip(11..).map(named).collect();

@@ -124,7 +124,6 @@ fn a_later_cluster_without_its_wal_is_not_ignored_for_the_old_directories() {
     let (cluster, restored) = (Cluster::new(3, "a"), Cluster::new(3, "b"));
     cluster.recover(&[0]).unwrap();
     fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
-    assert_refused(cluster.recover(&[1, 2, 3]), &["nothing is lost"]);
     for dir in [cluster.dir(3), restored.dir(0)] {
         fs::remove_dir_all(dir.join("member/wal")).unwrap();
     }
@@ -135,4 +134,17 @@ fn a_later_cluster_without_its_wal_is_not_ignored_for_the_old_directories() {
     let result = cluster.recover_from(vec![restored.dir(0), cluster.dir(1), cluster.dir(2)]);
     assert_refused(result, &["belongs to another cluster", &command]);
     restored.recover(&[0]).unwrap();
+}
+
+#[test]
+fn a_cluster_with_a_higher_revision_is_offered_with_all_its_directories() {
+    let cluster = Cluster::new(3, "a");
+    for member in [3, 4] {
+        cluster.recover(&[0]).unwrap();
+        fs::rename(cluster.temp.path().join("new"), cluster.dir(member)).unwrap();
+        // Members that were added later have no lineage.
+        fs::remove_file(cluster.dir(member).join("member/predecessor.new")).unwrap();
+    }
+    let command = format!("--data-dir={} --compare={} ", cluster.dir(3).display(), cluster.dir(4).display());
+    assert_refused(cluster.recover(&[1, 3, 2, 4]), &["may be the later one", &command]);
 }
