@@ -148,6 +148,12 @@ impl CompactJob {
         self.deleted
     }
 
+    /// How many times it has deleted `--compaction-batch-limit` records.
+    #[doc(hidden)]
+    pub fn full_batches(&self) -> u64 {
+        self.deleted / self.batch_limit as u64
+    }
+
     /// Whether the next step compacts the key index. The database comes after it.
     pub fn is_in_index(&self) -> bool {
         matches!(self.phase, Phase::Waiting | Phase::Index(_))
@@ -161,8 +167,7 @@ impl CompactJob {
     }
 
     /// Whether the last step has only read a part of what its slice needs from the disk.
-    #[doc(hidden)]
-    pub fn is_within_slice(&self) -> bool {
+    fn is_within_slice(&self) -> bool {
         matches!(self.phase, Phase::Fetching(..))
     }
 

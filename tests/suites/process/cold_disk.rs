@@ -7,9 +7,11 @@ use http2::client::Client;
 use testkit::cluster::{PUT, RANGE};
 use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect};
+use testkit::wait::wait_for_log;
 use world::{Disk, OpenMode};
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
+const FINISHED: &str = "finished scheduled compaction";
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 10_000;
 
@@ -83,16 +85,18 @@ async fn event_loops_leave_cold_values_to_other_threads() {
 }
 
 #[tokio::test]
-async fn an_explicit_sleep_interval_holds_a_compaction_under_load() {
+async fn an_explicit_sleep_interval_follows_each_full_batch() {
     let dir = tempfile::tempdir().unwrap();
-    let member = MemberSpec::new(dir.path()).with(&["--compaction-sleep-interval=1h"]).start();
+    let flags = ["--compaction-sleep-interval=1h", "--compaction-batch-limit=10"];
+    let member = MemberSpec::new(dir.path()).with(&flags).start();
     let client = connect(&member.endpoint).await.unwrap();
     for number in 0..KEYS {
         let revision = put(&client, 0).await.header.unwrap().revision;
-        if number == 10 {
+        if [5, 30].contains(&number) {
             let request = pb::CompactionRequest { revision, physical: false };
             let _: pb::CompactionResponse = call(&client, COMPACT, &request).await.unwrap();
+            wait_for_log(&member, FINISHED, 1).await;
         }
     }
-    assert!(!member.log_text().contains("finished scheduled compaction"));
+    assert_eq!(member.log_text().matches(FINISHED).count(), 1);
 }

@@ -57,8 +57,8 @@ impl CompactionQueue {
     }
 }
 
-/// Runs compactions until the queue is closed. A `pause` other than zero is `--compaction-sleep-interval`. Like the
-/// budget that it replaces, it applies only while the member is serving requests.
+/// Runs compactions until the queue is closed. A `pause` other than zero is `--compaction-sleep-interval`. It
+/// replaces the budget, and follows each `--compaction-batch-limit` deletes, however many slices those take.
 pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
     let mut last_started: Option<Instant> = None;
     'jobs: while let Some(mut compaction) = queue.wait() {
@@ -71,7 +71,7 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                 return;
             }
             let in_index = compaction.job.is_in_index();
-            let slice = Instant::now();
+            let (slice, batches) = (Instant::now(), compaction.job.full_batches());
             let step = compaction.job.step();
             let pauses = if in_index {
                 &metrics.debugging_mvcc_index_compaction_pause_duration_milliseconds
@@ -86,10 +86,9 @@ pub(super) fn compact(node: &Node, queue: &CompactionQueue, pause: Duration) {
                     }
                     let is_awaited = node.is_compaction_awaited() || queue.next.lock().is_some();
                     let urgency = node.urgency_of_space().for_compaction(is_awaited, started.elapsed(), interval);
-                    let budgeted = node.pause_after(slice.elapsed(), urgency);
                     if pause.is_zero() {
-                        std::thread::sleep(budgeted);
-                    } else if !budgeted.is_zero() && !compaction.job.is_within_slice() {
+                        std::thread::sleep(node.pause_after(slice.elapsed(), urgency));
+                    } else if compaction.job.full_batches() > batches {
                         std::thread::sleep(pause);
                     }
                 }
