@@ -23,7 +23,8 @@ func (t *traffic) compactRegularly(running context.Context) {
 		select {
 		case <-running.Done():
 			return
-		case <-time.After(time.Until(due)):
+		// After an overlong compaction, the end of the run must get the lock before the next one.
+		case <-time.After(max(time.Until(due), 100*time.Millisecond)):
 		}
 		t.compacting.Lock()
 		if running.Err() != nil {
