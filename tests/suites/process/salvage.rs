@@ -67,7 +67,7 @@ async fn without_self_repair_the_only_member_is_quarantined_and_not_salvaged() {
 
 /// Follows "Add a WAL to a snapshot" in the recovery guide.
 #[tokio::test]
-async fn recover_adds_the_wal_to_a_snapshot() {
+async fn a_snapshot_in_place_of_the_database_gets_the_later_writes_from_the_wal() {
     let dir = tempfile::tempdir().unwrap();
     let spec = MemberSpec::new(dir.path());
     let mut cluster = Cluster {
@@ -88,19 +88,19 @@ async fn recover_adds_the_wal_to_a_snapshot() {
     commit_once(&cluster, 0).await;
     cluster.kill(0);
 
-    let (data, recovered) = (cluster.specs[0].data.clone(), dir.path().join("recovered"));
+    let data = cluster.specs[0].data.clone();
     fs::write(data.join("member/snap/db"), snapshot).unwrap();
     let request = etcdutl::recover::Recover {
         data_dir: data,
         compare: Vec::new(),
-        output_dir: Some(recovered.clone()),
+        output_dir: None,
         bump_revision: 1000,
     };
     let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
-    match etcdutl::recover::recover(&disk, &request, etcdutl::log::nowhere) {
-        Ok(_) => cluster.specs[0].data = recovered,
-        Err(refusal) => panic!("{refusal:?}"),
-    }
+    let advice = etcdutl::recover::recover(&disk, &request, etcdutl::log::nowhere)
+        .unwrap_err()
+        .to_stderr(true);
+    assert!(advice.contains("Start the members with these directories as usual"), "{advice}");
     cluster.restart(0);
     for key in ["earlier", "later"] {
         assert_eq!(cluster.get(0, key, false).await.as_deref(), Some("kept"));

@@ -253,7 +253,7 @@ impl Catalog {
         Failure::new(format!("{}: {reason}", self.target)).advise(advice)
     }
 
-    fn describe(&self, histories: &[&History]) -> String {
+    pub fn describe(&self, histories: &[&History]) -> String {
         let (target, parameters) = (&self.target, self.target.parameters());
         let line = |history: &&History| format!("  {target}/{}{parameters}: {}", history.name, list::summary(history));
         format!("The backup holds:\n{}", histories.iter().map(line).collect::<Vec<_>>().join("\n"))

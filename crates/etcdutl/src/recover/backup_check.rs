@@ -7,8 +7,9 @@ use world::DynDisk;
 
 use super::Options;
 use super::choice::Choice;
-use crate::backup::summary;
+use crate::backup::{Catalog, summary};
 use crate::print::shell_word;
+use crate::restore::Until;
 
 pub(super) const IS_AHEAD: &str = "the backup holds writes that these directories lack";
 
@@ -20,6 +21,10 @@ pub(super) struct Comparison {
     pub origin: Option<State>,
     /// The history to restore instead, unless `--ignore-backup` is set.
     pub ahead: Option<Ahead>,
+    /// `text` lists several histories, of which only the operator knows the current one.
+    pub is_ambiguous: bool,
+    /// The backup has or may have writes that the directories lack, whatever the flags are.
+    pub may_be_ahead: bool,
 }
 
 pub(super) struct Ahead {
@@ -69,7 +74,8 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
         },
     };
     let (committed, last) = plan.map_or((0, 0), |plan| (plan.committed(), plan.last.index));
-    let mut instead = None;
+    let (mut instead, mut may_be_ahead) = (None, false);
+    let rivals = histories.as_ref().ok().and_then(Histories::describe_rivals);
     // The new cluster continues the backup's history only up to the index at which their data is known to be equal.
     let (text, index) = match &histories {
         Err(problem) if may_have_lost_writes => {
@@ -77,10 +83,12 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
             (format!("Warning: the backup could not be read: {problem}. {advice}.\n"), committed)
         }
         Err(problem) => (format!("The backup could not be read: {problem}.\n"), last),
+        Ok(_) if rivals.is_some() => (rivals.clone().unwrap_or_default(), committed),
         Ok(Histories { target, own, successors }) => {
             match furthest(own.iter().filter(|history| is_ahead(disk, history, plan, committed)), successors) {
                 None => (format!("The backup at {target} holds no later write.\n"), last),
                 Some(ahead) => {
+                    may_be_ahead = true;
                     let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
                     let text = format!("Warning: {IS_AHEAD}. They stay at {url} until you delete it.\n");
                     if !options.ignores_backup && !ahead.snapshots.is_empty() {
@@ -106,6 +114,8 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
         text,
         origin,
         ahead: instead,
+        is_ambiguous: rivals.is_some(),
+        may_be_ahead: may_be_ahead || rivals.is_some(),
     }
 }
 
@@ -116,6 +126,21 @@ struct Histories {
     own: Vec<History>,
     /// Those of clusters that were restored or recovered from it.
     successors: Vec<History>,
+}
+
+impl Histories {
+    /// A warning, if a restore could not choose among them. Their Raft indexes are then not comparable.
+    fn describe_rivals(&self) -> Option<String> {
+        let all = self.own.iter().chain(&self.successors);
+        let catalog = Catalog {
+            target: self.target.clone(),
+            all: all.filter(|history| !history.snapshots.is_empty()).cloned().collect(),
+        };
+        (catalog.all.len() > 1 && catalog.select(Until::Newest).is_err()).then(|| {
+            let list = catalog.describe(&catalog.histories());
+            format!("Warning: any of several backup histories may hold later writes. {list}\n")
+        })
+    }
 }
 
 /// The index at which `history` left this cluster's, unless it is one of those.

@@ -34,6 +34,10 @@ const DEFAULT_BUMP: u64 = 1_000_000_000;
 
 const FORKED: &str = "\nWarning: that history is of a cluster that was restored or recovered from this one, and these \
     directories hold writes that it lacks. Decide which to keep. If that cluster was abandoned, do not restore it.";
+const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
+    restore, it has the latest writes: name only its directories instead.\n";
+const UNNAMED: &str = "No file names this member, so add its --name, --initial-cluster and --initial-advertise-peer-urls \
+    to the restore. ";
 
 /// The flags of `recover`, under the same names.
 #[derive(Clone, Debug)]
@@ -116,13 +120,21 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         let reason = "belongs to another cluster, which may be the later one";
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
+    if let Some(reason) = choice.as_ref().and_then(|choice| divergence::find(disk, &ours, choice)) {
+        return Err(refusals::divergent(&reason, &ours, request, options, &report));
+    }
+    let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
+    let ignored = if foreign.is_empty() { "" } else { IGNORED };
     if let Some(choice) = &choice {
-        if let Some(reason) = divergence::find(disk, &ours, choice) {
-            return Err(refusals::divergent(&reason, &ours, request, options, &report));
-        }
-        let is_backup_ahead = || backup_check::compare(disk, &ours, Some(choice), options).ahead.is_some();
-        if choice.has_quorum() && !(choice.may_have_lost_writes() && is_backup_ahead()) {
-            return Err(refusals::intact_quorum(choice, &ours, &report));
+        // The backup of an abandoned successor is no reason to give up an intact cluster.
+        let needs_backup = backup
+            .ahead
+            .as_ref()
+            .is_some_and(|ahead| !ahead.is_fork || choice.may_have_lost_writes());
+        if choice.has_quorum() && !needs_backup {
+            let has_rivals = backup.may_be_ahead || !foreign.is_empty();
+            let report = format!("{report}{ignored}{}", backup.text);
+            return Err(refusals::intact_quorum(choice, &ours, has_rivals, &report));
         }
     }
     let former = survivors[0].overview.former_member();
@@ -136,18 +148,34 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let damaged =
         Plan::select_from(&ours, |_| true).filter(|it| plan.is_none_or(|plan| plan.last.index < it.last.index));
     let damaged = damaged.filter(|damaged| damaged.base.doubt.is_some());
-    let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
+    let restore_steps = |url: &str| {
+        let command = restore_command(url, own, &output, request.bump_revision);
+        let identity = if own.is_none() { UNNAMED } else { "" };
+        let alternative = damaged.as_ref().map_or(String::new(), |plan| {
+            format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
+        });
+        format!(
+            "Old members do not stop for a restored cluster, and can serve beside it. So fence them first: disable their \
+             services, and keep a host that you cannot reach powered off. {identity}To keep the backup's writes, restore \
+             it as a one-member cluster, and start that member with its usual flags:\n  {command}\n  {}\n\
+             To recover without them{alternative}, add --ignore-backup",
+            commands().join("\n  ")
+        )
+    };
+    if backup.is_ambiguous && !options.ignores_backup {
+        return Err(Failure::new("the backup holds several histories of this cluster").advise(format!(
+            "{report}{}Compare their times and revisions with those of the directories, and use the URL of the one that \
+             you want for HISTORY. {}",
+            backup.text,
+            restore_steps("HISTORY")
+        )));
+    }
     if let Some(ahead) = &backup.ahead {
         return Err(Failure::new(backup_check::IS_AHEAD).advise(format!(
-            "{report}The backup reaches {}. Possible data loss: any write after that.{}\nOld members do not stop for a \
-             restored cluster, and can serve beside it. So fence them first: disable their services, and keep a host that \
-             you cannot reach powered off. To keep the backup's writes, restore it as a one-member cluster, and start that \
-             member with its usual flags:\n  {}\n  {}\nTo recover without them{}, add --ignore-backup",
+            "{report}The backup reaches {}. Possible data loss: any write after that.{}\n{}",
             ahead.summary,
             if ahead.is_fork { FORKED } else { "" },
-            restore_command(&ahead.url, own, &output, request.bump_revision),
-            commands().join("\n  "),
-            damaged.map_or(String::new(), |plan| format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)),
+            restore_steps(&ahead.url)
         )));
     }
     if let Some(damaged) = damaged {
@@ -181,7 +209,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         build(disk, surviving_data, own, &output, request.bump_revision, logger)?
     };
     Ok(format!(
-        "{report}\n{}\n{}\n{}{}\n{outcome}. {}",
+        "{report}\n{}\n{}\n{ignored}{}{}\n{outcome}. {}",
         report::plan(&choice.plan),
         report::loss(disk, choice),
         backup.text,

@@ -94,10 +94,12 @@ pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options:
     ))
 }
 
-pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], report: &str) -> Failure {
+/// With `has_rivals`, the report warns of a backup or another cluster that may have later writes.
+pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: bool, report: &str) -> Failure {
     let (intact, voters) = (choice.intact.len(), choice.voters());
     let (verdict, warning) = match choice.may_have_lost_writes() {
         true => ("a recovery would keep nothing more", CUT_OFF),
+        false if has_rivals => ("a recovery would keep nothing more", ""),
         false => ("nothing is lost", ""),
     };
     let text = format!(

@@ -54,7 +54,7 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
         || (link.is_none() && is_unmovable(&default_wal));
     if has_volume {
         let lost = unused_path(data_dir.join("member.lost"));
-        commands.extend(replace_contents(&member, wal_dir.unwrap_or(&default_wal), &lost, output));
+        commands.push(replace_contents(&member, wal_dir.unwrap_or(&default_wal), &lost, output));
         return commands;
     }
     if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
@@ -88,8 +88,9 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     commands
 }
 
-/// Leaves the member's directories in place. Their files move to `lost`, and the recovered ones take their place.
-fn replace_contents(member: &Path, wal_dir: &Path, lost: &Path, output: &Path) -> Vec<String> {
+/// Leaves the member's directories in place. Their files move to `lost`, and the recovered ones take their place. It is
+/// one command, so that nothing overwrites an original after a failed move, or in a second run.
+fn replace_contents(member: &Path, wal_dir: &Path, lost: &Path, output: &Path) -> String {
     const SIDE_FILES: &str = "! -name wal ! -name snap ! -name lost+found";
     let (snap_dir, new) = (member.join("snap"), output.join("member"));
     let parts = [
@@ -97,18 +98,19 @@ fn replace_contents(member: &Path, wal_dir: &Path, lost: &Path, output: &Path) -
         ("snap", &snap_dir, "! -type d"),
         ("", member, SIDE_FILES),
     ];
-    let mut commands = vec![format!("mkdir {}", shell_path(lost))];
+    let (mut keep, mut install) = (vec![format!("mkdir {0} {0}/wal {0}/snap", shell_path(lost))], Vec::new());
     for (name, dir, filter) in parts {
         let [own, lost, new] = [dir, &lost.join(name), &new.join(name)].map(shell_path);
         let move_files = |from, to| format!("find -H {from} -mindepth 1 -maxdepth 1 {filter} -exec mv -t {to} {{}} +");
-        commands.push(match dir.exists() {
-            // The second move would overwrite a file for which the first had no room.
-            true => format!("mkdir -p {lost} && {} && {}", move_files(&own, &lost), move_files(&new, &own)),
-            false => format!("mv {new} {own}"),
-        });
+        if dir.exists() {
+            keep.push(move_files(&own, &lost));
+            install.push(move_files(&new, &own));
+        } else {
+            install.push(format!("mv {new} {own}"));
+        }
     }
-    commands.push(format!("find {} -type d -empty -delete", shell_path(output)));
-    commands
+    install.push(format!("find {} -type d -empty -delete", shell_path(output)));
+    [keep, install].concat().join(" && ")
 }
 
 /// How to keep the old members from serving. Empty if there are none. Its commands are for other hosts, so they stand

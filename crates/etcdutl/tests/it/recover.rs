@@ -372,6 +372,8 @@ fn directory_of_another_cluster_is_ignored() {
     let (cluster, other) = (Cluster::new(3, "a"), Cluster::new(3, "b"));
     other.put(1, 9);
     cluster.put(0, 1);
+    let with_quorum = cluster.recover_from(vec![cluster.dir(0), cluster.dir(2), other.dir(1)]);
+    assert_refused(with_quorum, &["would keep nothing more", "name only its directories"]);
     let report = cluster.recover_from(vec![cluster.dir(0), other.dir(1)]).unwrap();
     assert_contains(
         &report,

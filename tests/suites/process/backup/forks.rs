@@ -1,4 +1,4 @@
-//! `etcdutl recover` on a directory whose backup another cluster has continued.
+//! `etcdutl recover` on a directory whose backup has gone on without it.
 
 use super::*;
 
@@ -53,4 +53,49 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
         recover_with(&disk(), &request, &options, log::nowhere).unwrap();
         assert_eq!(hashkv(&disk(), &output.join("member/snap/db"), 0).unwrap().revision, last);
     }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_histories() {
+    let fixture = BackupMember::new(&[]);
+    let (data, early) = (&fixture.spec.data, fixture.dir.path().join("early"));
+    let write = async || {
+        let member = fixture.spec.start();
+        let revision = back_up(&member).await;
+        assert!(member.terminate().success());
+        revision
+    };
+    let refusal = || {
+        let request = Recover {
+            data_dir: early.clone(),
+            compare: Vec::new(),
+            output_dir: None,
+            bump_revision: 0,
+        };
+        recover::recover(&disk(), &request, log::nowhere).unwrap_err().to_stderr(true)
+    };
+    write().await;
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([data, &early])
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert!(refusal().contains("nothing is lost"));
+    let last = write().await;
+    assert!(refusal().contains("etcdutl snapshot restore file:"), "{}", refusal());
+
+    // The same flags give a new cluster the same ID.
+    fs::remove_dir_all(data).unwrap();
+    let unrelated = write().await;
+    assert!(refusal().contains("would keep nothing more"), "{}", refusal());
+    fs::remove_dir_all(early.join("member/wal")).unwrap();
+    let text = refusal();
+    assert!(text.contains("etcdutl snapshot restore HISTORY"), "{text}");
+    let urls = text.lines().filter_map(|line| line.trim().split_once(": from revision"));
+    let revisions: Vec<_> = urls.map(|(url, _)| fixture.restored_revision(url)).collect();
+    assert_eq!(revisions, [Ok(last), Ok(unrelated)]);
 }
