@@ -83,7 +83,18 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
             (format!("Warning: the backup could not be read: {problem}. {advice}.\n"), committed)
         }
         Err(problem) => (format!("The backup could not be read: {problem}.\n"), last),
-        Ok(_) if rivals.is_some() => (rivals.clone().unwrap_or_default(), committed),
+        Ok(Histories { own, .. }) if rivals.is_some() => {
+            let mut text = rivals.clone().unwrap_or_default();
+            let name = verified.as_ref().and_then(Bookmark::name);
+            if let Some(history) = own.iter().find(|history| Some(history.name) == name) {
+                let verdict = match is_ahead(disk, history, plan, committed) {
+                    true => "holds writes that they lack",
+                    false => "holds no later write",
+                };
+                text += &format!("These directories belong to {}, which {verdict}.\n", history.name);
+            }
+            (text, committed)
+        }
         Ok(Histories { target, own, successors }) => {
             match furthest(own.iter().filter(|history| is_ahead(disk, history, plan, committed)), successors) {
                 None => (format!("The backup at {target} holds no later write.\n"), last),

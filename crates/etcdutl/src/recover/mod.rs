@@ -36,6 +36,8 @@ const FORKED: &str = "\nWarning: that history is of a cluster that was restored 
     directories hold writes that it lacks. Decide which to keep. If that cluster was abandoned, do not restore it.";
 const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
     restore, it has the latest writes: name only its directories instead.\n";
+const CAN_RESUME: &str = "These directories are intact, and a quorum. If the backup's later writes are those of an \
+    abandoned cluster, as after an undone recovery, restore nothing, and start the members as usual.\n";
 const UNNAMED: &str = "No file names this member, so add its --name, --initial-cluster and --initial-advertise-peer-urls \
     to the restore. ";
 
@@ -125,17 +127,15 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     }
     let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
     let ignored = if foreign.is_empty() { "" } else { IGNORED };
-    if let Some(choice) = &choice {
-        // The backup of an abandoned successor is no reason to give up an intact cluster.
-        let needs_backup = backup
-            .ahead
-            .as_ref()
-            .is_some_and(|ahead| !ahead.is_fork || choice.may_have_lost_writes());
-        if choice.has_quorum() && !needs_backup {
-            let has_rivals = backup.may_be_ahead || !foreign.is_empty();
-            let report = format!("{report}{ignored}{}", backup.text);
-            return Err(refusals::intact_quorum(choice, &ours, has_rivals, &report));
-        }
+    let has_rivals = backup.may_be_ahead || !foreign.is_empty();
+    let must_choose = backup.is_ambiguous && !options.ignores_backup;
+    let intact = choice.as_ref().filter(|choice| choice.has_quorum());
+    if let Some(choice) = intact
+        && backup.ahead.is_none()
+        && !must_choose
+    {
+        let report = format!("{report}{ignored}{}", backup.text);
+        return Err(refusals::intact_quorum(choice, &ours, has_rivals, &report));
     }
     let former = survivors[0].overview.former_member();
     let own = match &options.name {
@@ -148,26 +148,29 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let damaged =
         Plan::select_from(&ours, |_| true).filter(|it| plan.is_none_or(|plan| plan.last.index < it.last.index));
     let damaged = damaged.filter(|damaged| damaged.base.doubt.is_some());
-    let restore_steps = |url: &str| {
+    let restore_steps = |url: &str, separator: &str| {
         let command = restore_command(url, own, &output, request.bump_revision);
         let identity = if own.is_none() { UNNAMED } else { "" };
+        let resumption = if intact.is_some() { CAN_RESUME } else { "" };
         let alternative = damaged.as_ref().map_or(String::new(), |plan| {
             format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
         });
         format!(
-            "Old members do not stop for a restored cluster, and can serve beside it. So fence them first: disable their \
-             services, and keep a host that you cannot reach powered off. {identity}To keep the backup's writes, restore \
-             it as a one-member cluster, and start that member with its usual flags:\n  {command}\n  {}\n\
-             To recover without them{alternative}, add --ignore-backup",
-            commands().join("\n  ")
+            "{resumption}Old members do not stop for a restored cluster, and can serve beside it. So fence them first: \
+             disable their services, and keep a host that you cannot reach powered off. {identity}To keep the \
+             backup's writes, restore it as a one-member cluster, and start that member with its usual flags:\n  \
+             {command}{separator}{}\nTo recover without them{alternative}, add --ignore-backup",
+            commands().join(separator)
         )
     };
-    if backup.is_ambiguous && !options.ignores_backup {
+    if must_choose {
         return Err(Failure::new("the backup holds several histories of this cluster").advise(format!(
-            "{report}{}Compare their times and revisions with those of the directories, and use the URL of the one that \
-             you want for HISTORY. {}",
+            "{report}{}Possible data loss: any write that the chosen history lacks, including those that only these \
+             directories hold. Choose by the times, because a recovery raises the revision. If the directories are as \
+             recent, add --ignore-backup. Otherwise, use a history's URL for HISTORY.\n{}",
             backup.text,
-            restore_steps("HISTORY")
+            // No directory may move if this is pasted with its placeholder.
+            restore_steps("HISTORY", " && ")
         )));
     }
     if let Some(ahead) = &backup.ahead {
@@ -175,7 +178,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             "{report}The backup reaches {}. Possible data loss: any write after that.{}\n{}",
             ahead.summary,
             if ahead.is_fork { FORKED } else { "" },
-            restore_steps(&ahead.url)
+            restore_steps(&ahead.url, "\n  ")
         )));
     }
     if let Some(damaged) = damaged {
@@ -211,7 +214,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     Ok(format!(
         "{report}\n{}\n{}\n{ignored}{}{}\n{outcome}. {}",
         report::plan(&choice.plan),
-        report::loss(disk, choice),
+        report::loss(disk, choice, has_rivals),
         backup.text,
         report::warnings(&survivors, &choice.plan, own, options),
         steps::describe(&commands(), own, &state)

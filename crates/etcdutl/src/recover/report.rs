@@ -80,7 +80,10 @@ pub fn plan(plan: &Plan) -> String {
     }
 }
 
-pub fn loss(disk: &DynDisk, choice: &Choice) -> String {
+pub fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
+    if has_rivals && !choice.may_have_lost_writes() {
+        return "Possible data loss: the backup or another cluster may have later writes.".to_owned();
+    }
     if !choice.may_have_lost_writes() {
         return "No acknowledged write is lost: each one is in at least one of these WALs.".to_owned();
     }

@@ -91,10 +91,15 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
     // The same flags give a new cluster the same ID.
     fs::remove_dir_all(data).unwrap();
     let unrelated = write().await;
-    assert!(refusal().contains("would keep nothing more"), "{}", refusal());
-    fs::remove_dir_all(early.join("member/wal")).unwrap();
     let text = refusal();
-    assert!(text.contains("etcdutl snapshot restore HISTORY"), "{text}");
+    for expected in [
+        "restore HISTORY",
+        " && mv ",
+        "which holds writes that they lack",
+        "start the members as usual",
+    ] {
+        assert!(text.contains(expected), "{text}");
+    }
     let urls = text.lines().filter_map(|line| line.trim().split_once(": from revision"));
     let revisions: Vec<_> = urls.map(|(url, _)| fixture.restored_revision(url)).collect();
     assert_eq!(revisions, [Ok(last), Ok(unrelated)]);
