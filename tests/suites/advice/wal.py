@@ -97,8 +97,10 @@ def parse(file: File) -> Segment:
             fields = _fields(file.read(start + 8, length))
             kind, data = fields[1], fields.get(3, b"")
             crc = fields[2] if kind == CRC else _crc32c(crc, data)
-            # The padding carries no information.
-            is_valid = METADATA <= kind <= SNAPSHOT and _frame(kind, crc, data).startswith(file.read(start, 8 + length))
+            # The padding carries no information, and neither do the other bits of the byte that gives its length.
+            marker = file.read(start + 7, 1)[0]
+            has_padding = (marker & 7 if marker & 0x80 else 0) == -length % 8
+            is_valid = METADATA <= kind <= SNAPSHOT and has_padding and _frame(kind, crc, data)[8:].startswith(file.read(start + 8, length))
         except (KeyError, TypeError, ValueError):
             is_valid = False
         if not is_valid:

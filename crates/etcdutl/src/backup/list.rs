@@ -93,7 +93,7 @@ pub fn list(url: &str, format: Format) -> Result<String, Failure> {
 }
 
 /// The time and revision of the newest restorable entry, as far as object names show them.
-fn end(history: &History) -> Option<(Moment, Option<i64>)> {
+pub(crate) fn end(history: &History) -> Option<(Moment, Option<i64>)> {
     let (snapshot, index) = (history.snapshots.last()?, history.restorable()?);
     let last = history.segments.iter().rfind(|segment| segment.last == index);
     if last.and_then(SegmentObject::summary).is_none() {

@@ -17,7 +17,7 @@ mod replay;
 mod time;
 mod verify;
 
-pub(crate) use list::summary;
+pub(crate) use list::{end, summary};
 
 use ::backup::name::format_millis;
 use ::backup::{HistoryName, Target};

@@ -7,7 +7,7 @@ use world::DynDisk;
 
 use super::Options;
 use super::choice::Choice;
-use crate::backup::{Catalog, summary};
+use crate::backup::{Catalog, end, summary};
 use crate::print::shell_word;
 use crate::restore::Until;
 
@@ -98,6 +98,15 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
         Ok(Histories { target, own, successors }) => {
             match furthest(own.iter().filter(|history| is_ahead(disk, history, plan, committed)), successors) {
                 None => (format!("The backup at {target} holds no later write.\n"), last),
+                Some(ahead) if successors.is_empty() && plan.is_some_and(|plan| ends_before(ahead, plan)) => {
+                    may_be_ahead = true;
+                    let text = format!(
+                        "Warning: the backup at {target} has entries that these directories lack, but restores only a lower \
+                         revision ({}). It has a gap, or is from before a restore.\n",
+                        summary(ahead)
+                    );
+                    (text, committed)
+                }
                 Some(ahead) => {
                     may_be_ahead = true;
                     let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
@@ -160,6 +169,11 @@ fn branch_point(history: &History, own: &[History]) -> Option<u64> {
         return None;
     }
     own.iter().filter_map(|own| history.link_to(own.name)).map(|link| link.index).max()
+}
+
+/// Whether a restore would lose writes that the database has.
+fn ends_before(history: &History, plan: &Plan) -> bool {
+    matches!(end(history), Some((_, Some(revision))) if revision < plan.base.revision)
 }
 
 /// The history from which the most data can be restored.

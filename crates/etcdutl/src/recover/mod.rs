@@ -34,6 +34,8 @@ const DEFAULT_BUMP: u64 = 1_000_000_000;
 
 const FORKED: &str = "\nWarning: that history is of a cluster that was restored or recovered from this one, and these \
     directories hold writes that it lacks. Decide which to keep. If that cluster was abandoned, do not restore it.";
+const MAY_BE_FORKED: &str = " If this cluster was forced or restored after that time, these directories have the later \
+    writes: add --ignore-backup.";
 const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
     restore, it has the latest writes: name only its directories instead.\n";
 const CAN_RESUME: &str = "These directories are intact, and a quorum. If the backup's later writes are those of an \
@@ -177,7 +179,13 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         return Err(Failure::new(backup_check::IS_AHEAD).advise(format!(
             "{report}The backup reaches {}. Possible data loss: any write after that.{}\n{}",
             ahead.summary,
-            if ahead.is_fork { FORKED } else { "" },
+            if ahead.is_fork {
+                FORKED
+            } else if plan.is_some() {
+                MAY_BE_FORKED
+            } else {
+                ""
+            },
             restore_steps(&ahead.url, "\n  ")
         )));
     }

@@ -104,3 +104,40 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
     let revisions: Vec<_> = urls.map(|(url, _)| fixture.restored_revision(url)).collect();
     assert_eq!(revisions, [Ok(last), Ok(unrelated)]);
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn recover_keeps_a_restored_directory_whose_backup_ends_before_the_restore() {
+    let mut fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    for _ in 0..20 {
+        put(&member, b"before".to_vec()).await;
+    }
+    back_up(&member).await;
+    assert!(member.terminate().success());
+
+    let (restored, output) = (fixture.dir.path().join("restored"), fixture.dir.path().join("recovered"));
+    let database = std::mem::replace(&mut fixture.spec.data, restored.clone()).join("member/snap/db");
+    let url = format!("http://127.0.0.1:{}", fixture.spec.peer_port);
+    let options = crate::disaster_recovery::restore_options(&database, &restored, 0, &format!("m0={url}"), url);
+    restore(&disk(), &options, log::nowhere).unwrap();
+    fixture.spec.extra.clear();
+    let member = fixture.spec.start();
+    let last = put(&member, b"after".to_vec()).await;
+    assert!(member.terminate().success());
+
+    fs::remove_dir_all(restored.join("member/wal")).unwrap();
+    let request = Recover {
+        data_dir: restored,
+        compare: Vec::new(),
+        output_dir: Some(output.clone()),
+        bump_revision: 0,
+    };
+    let options = recover::Options {
+        backup: Some(fixture.url.clone()),
+        ..Default::default()
+    };
+    let report = recover_with(&disk(), &request, &options, log::nowhere).unwrap();
+    assert!(report.contains("restores only a lower revision"), "{report}");
+    assert_eq!(hashkv(&disk(), &output.join("member/snap/db"), 0).unwrap().revision, last);
+}
