@@ -30,32 +30,36 @@ LOAD_FIGURES = [
     "p99 wait for the watch cache (ms)",
     "start of an API server (s)",
     "its objects at the volume's bandwidth (s)",
+    "its objects at one request to the volume each (s)",
     "failed starts of an API server",
     "compactions",
     "longest compaction (s)",
-    "checksum rewrites",
     "largest database (MB)",
-    "database at the end (MB)",
     "lost leases",
     "elections",
-    "step asides",
-    "leadership transfers",
     "peak anonymous memory (MiB)",
-    "later peak memory, relative to the first period",
     "CPU per member (cores)",
     "CPU of the load generator (cores)",
     "CPU of the volumes (cores)",
-    "idle CPU (cores)",
     "idle CPU between compactions (%)",
     "p99 delay in the load generator (ms)",
 ]
+SMALL_HOST_FIGURES = [
+    "writes per second",
+    "failed writes",
+    "p99 write during compactions (ms)",
+    "p99 wait for the watch cache (ms)",
+    "start of an API server (s)",
+    "longest compaction (s)",
+    "largest database (MB)",
+    "peak anonymous memory (MiB)",
+]
+# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms.
+SMALL_HOST = [("etcd", 350), ("Quorate", 7000)]
 # The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
 LARGEST_PACE = 60
-# The same at 5,000 nodes. Choose it so that a quarter of the CPU is idle between compactions.
-LARGE_PACE = 50
 # The runs of the sizing table, and the share of the requests that each sends.
-SIZES = {"100": 1.0, "500": 1.0, "1000": 1.0, "5000": LARGE_PACE / 100, "30000": LARGEST_PACE / 100}
-THREAD = re.compile(r"CPU of the leader's thread (`.*`) \(%\)")
+SIZES = {"100": 1.0, "500": 1.0, "1000": 1.0, "5000": 1.0, "30000": LARGEST_PACE / 100}
 
 
 def parse(output: str) -> Figures:
@@ -80,13 +84,14 @@ def compared(figures: Figures) -> str:
     return table(["figure", "etcd", "Quorate", "ratio"], ([name, *cells] for name, cells in figures.items()))
 
 
-def loads(runs: dict[str, Figures]) -> str:
-    def row(name: str) -> list[str]:
-        # etcd lacks some of Quorate's mechanisms, and a short run has no later period.
-        reference, large, largest = (runs[run].get(name, ABSENT) for run in ("5000-etcd", "5000", "30000"))
-        return [name, reference.etcd, large.quorate, largest.quorate]
+def loads(columns: dict[str, Figures], names: Sequence[str]) -> str:
+    """Each run has only one of the servers."""
 
-    return table(["figure", "5,000: etcd", "5,000: Quorate", "30,000: Quorate"], map(row, LOAD_FIGURES))
+    def cell(figures: Figures, name: str) -> str:
+        cells = figures.get(name, ABSENT)
+        return cells.etcd or cells.quorate
+
+    return table(["figure", *columns], ([name, *(cell(figures, name) for figures in columns.values())] for name in names))
 
 
 def sizing(runs: dict[str, Figures]) -> str:
@@ -107,19 +112,6 @@ def sizing(runs: dict[str, Figures]) -> str:
     header = ["nodes", "writes per second", "CPU (cores)", "disk writes (MB/s)", "sent by the leader (MB/s)"]
     header += ["anonymous memory (MiB)", "database (GB)", "data directory (GB)", "quota to set (GiB)"]
     return table(header, map(row, SIZES), labels=0)
-
-
-def threads(runs: dict[str, Figures]) -> str:
-    def cells(run: Figures, name: str) -> list[str]:
-        if name not in run:
-            return ["", ""]
-        percent = float(run[name].quorate)
-        return [rounded(percent), rounded(float(run["writes per second"].quorate) * 100 / percent)]
-
-    three, one = runs["5000"], runs["30000"]
-    busy = sorted({name for run in (three, one) for name in run if THREAD.match(name) and float(run[name].quorate) >= 1})
-    header = ["thread", "5,000: busy (%)", "fills a core at (writes/s)", "30,000: busy (%)", "fills a core at (writes/s)"]
-    return table(header, ([THREAD.sub(r"\1", name), *cells(three, name), *cells(one, name)] for name in busy))
 
 
 def distant(default: Figures, early: Figures) -> str:
@@ -149,9 +141,9 @@ def render(results: dict[str, str]) -> dict[str, str]:
     runs = {name: parse(output) for name, output in results.items()}
     incidents = [name for name in runs["outages"] if ": " in name or "backup" in name]
     return {
-        "loads": loads(runs),
+        "loads": loads({"5,000 nodes": runs["cold-5000"], "30,000 nodes": runs["cold-30000"]}, LOAD_FIGURES),
+        "small-host": loads({f"{server}: {nodes:,}": runs[f"small-{server}-{nodes}"] for server, nodes in SMALL_HOST}, SMALL_HOST_FIGURES),
         "outages": table(["figure", "Quorate"], ([name, runs["outages"][name].quorate] for name in incidents)),
-        "threads": threads(runs),
         "calibration": calibration(runs["calibrate"]),
         # The chart shows the latency at each rate.
         "capacity": compared({name: cells for name, cells in runs["capacity"].items() if not name.startswith("p99 update at")}),
