@@ -96,11 +96,14 @@ def parse(file: File) -> Segment:
         try:
             fields = _fields(file.read(start + 8, length))
             kind, data = fields[1], fields.get(3, b"")
-            crc = fields[2] if kind == CRC else _crc32c(crc, data)
+            # Protobuf drops the bits of a varint that its 32-bit field has no room for.
+            stored = fields[2] & 0xFFFFFFFF
+            crc = stored if kind == CRC else _crc32c(crc, data)
             # The padding carries no information, and neither do the other bits of the byte that gives its length.
             marker = file.read(start + 7, 1)[0]
             has_padding = (marker & 7 if marker & 0x80 else 0) == -length % 8
-            is_valid = METADATA <= kind <= SNAPSHOT and has_padding and _frame(kind, crc, data)[8:].startswith(file.read(start + 8, length))
+            is_canonical = _frame(kind, fields[2], data)[8:].startswith(file.read(start + 8, length))
+            is_valid = METADATA <= kind <= SNAPSHOT and has_padding and is_canonical and stored == crc
         except (KeyError, TypeError, ValueError):
             is_valid = False
         if not is_valid:
