@@ -89,8 +89,8 @@ fn check_auto_join(config: &Config) -> Result<(), Invalid> {
     let is_authenticated = has_certificates && config.listen_peer_urls.iter().all(|url| url.is_secure());
     if config.auto_join && !is_authenticated && !config.auto_join_insecure {
         return invalid(
-            "--auto-join needs https peer URLs, --peer-cert-file and --peer-trusted-ca-file; on a trusted network, set \
-             --auto-join-insecure instead"
+            "--auto-join needs https peer URLs, --peer-cert-file and --peer-trusted-ca-file; on a trusted network, add \
+             --auto-join-insecure to do without them"
                 .to_owned(),
         );
     }

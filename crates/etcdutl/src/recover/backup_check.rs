@@ -1,8 +1,12 @@
 //! Compares the surviving data with the cluster's continuous backup, which may hold later writes.
+//!
+//! Raft indexes and revisions are comparable only within one history: a restore or a forced start reuses them. So a
+//! restore is advised only if nothing suggests a second history. Otherwise the operator must choose.
 
 use backup::state::{Bookmark, State};
-use backup::{History, Target};
+use backup::{History, HistoryName, Target};
 use member::internal::assessment::{Assessment, Plan};
+use member::internal::succession::Files;
 use world::DynDisk;
 
 use super::Options;
@@ -13,26 +17,26 @@ use crate::restore::Until;
 
 pub(super) const IS_AHEAD: &str = "the backup holds writes that these directories lack";
 
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// No backup is known, or it holds no later write.
+    #[default]
+    NothingLater,
+    /// It may hold later writes, but cannot be read or restored.
+    Unusable,
+    /// This history continues the directories' data. Its URL is quoted for a shell.
+    Ahead { url: String, summary: String },
+    /// Either side may hold writes that the other lacks.
+    Undecided,
+}
+
 #[derive(Default)]
 pub(super) struct Comparison {
-    /// A line of the report.
+    pub verdict: Verdict,
+    /// Its part of the report.
     pub text: String,
     /// The backup state of the new cluster.
     pub origin: Option<State>,
-    /// The history to restore instead, unless `--ignore-backup` is set.
-    pub ahead: Option<Ahead>,
-    /// `text` lists several histories, of which only the operator knows the current one.
-    pub is_ambiguous: bool,
-    /// The backup has or may have writes that the directories lack, whatever the flags are.
-    pub may_be_ahead: bool,
-}
-
-pub(super) struct Ahead {
-    /// Quoted for a shell.
-    pub url: String,
-    pub summary: String,
-    /// It has branched off before the end of the directories' data.
-    pub is_fork: bool,
 }
 
 /// A backup's URL without credentials.
@@ -57,110 +61,139 @@ pub(super) fn compare(disk: &DynDisk, ours: &[&Assessment], choice: Option<&Choi
             Err(error) => problem = Some(format!("{}: {error}", State::path(&member).display())),
         }
     }
-    let verified = states.iter().find_map(|state| state.verified.clone());
+    let verified = states.iter().find_map(|state| state.verified.as_ref()?.name());
     let named = states.first().map(|state| format!("{}{}", state.target, state.parameters));
-    let histories = match options.backup.clone().or(named) {
-        Some(url) => list(&url, ours, verified.as_ref()),
-        None => match problem {
-            Some(problem) => Err(problem),
-            None => {
-                let advice = "If the cluster had --backup-to, compare with that backup: add --backup=URL.\n";
-                let text = if may_have_lost_writes { advice } else { "" }.to_owned();
-                return Comparison {
-                    text,
-                    ..Comparison::default()
-                };
-            }
-        },
+    let histories = match (options.backup.clone().or(named), problem) {
+        (Some(url), _) => list(&url, ours, verified),
+        (None, Some(problem)) => Err(problem),
+        (None, None) => {
+            let advice = "If the cluster had --backup-to, compare with that backup: add --backup=URL.\n";
+            return Comparison {
+                text: if may_have_lost_writes { advice } else { "" }.to_owned(),
+                ..Comparison::default()
+            };
+        }
     };
-    let (committed, last) = plan.map_or((0, 0), |plan| (plan.committed(), plan.last.index));
-    let (mut instead, mut may_be_ahead) = (None, false);
-    let rivals = histories.as_ref().ok().and_then(Histories::describe_rivals);
-    // The new cluster continues the backup's history only up to the index at which their data is known to be equal.
-    let (text, index) = match &histories {
-        Err(problem) if may_have_lost_writes => {
+    let (verdict, text) = match &histories {
+        Ok(histories) => histories.judge(disk, ours, plan),
+        Err(problem) => {
             let advice = "It may hold later writes: check with etcdutl backup list, or recover again with --backup=URL";
-            (format!("Warning: the backup could not be read: {problem}. {advice}.\n"), committed)
-        }
-        Err(problem) => (format!("The backup could not be read: {problem}.\n"), last),
-        Ok(Histories { own, .. }) if rivals.is_some() => {
-            let mut text = rivals.clone().unwrap_or_default();
-            let name = verified.as_ref().and_then(Bookmark::name);
-            if let Some(history) = own.iter().find(|history| Some(history.name) == name) {
-                let verdict = match is_ahead(disk, history, plan, committed) {
-                    true => "holds writes that they lack",
-                    false => "holds no later write",
-                };
-                text += &format!("These directories belong to {}, which {verdict}.\n", history.name);
-            }
-            (text, committed)
-        }
-        Ok(Histories { target, own, successors }) => {
-            match furthest(own.iter().filter(|history| is_ahead(disk, history, plan, committed)), successors) {
-                None => (format!("The backup at {target} holds no later write.\n"), last),
-                Some(ahead) if successors.is_empty() && plan.is_some_and(|plan| ends_before(ahead, plan)) => {
-                    may_be_ahead = true;
-                    let text = format!(
-                        "Warning: the backup at {target} has entries that these directories lack, but restores only a lower \
-                         revision ({}). It has a gap, or is from before a restore.\n",
-                        summary(ahead)
-                    );
-                    (text, committed)
-                }
-                Some(ahead) => {
-                    may_be_ahead = true;
-                    let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
-                    let text = format!("Warning: {IS_AHEAD}. They stay at {url} until you delete it.\n");
-                    if !options.ignores_backup && !ahead.snapshots.is_empty() {
-                        instead = Some(Ahead {
-                            url,
-                            summary: summary(ahead),
-                            is_fork: branch_point(ahead, own).is_some_and(|index| index < last),
-                        });
-                    }
-                    (text, committed)
-                }
-            }
+            (
+                Verdict::Unusable,
+                format!("Warning: the backup could not be read: {problem}. {advice}.\n"),
+            )
         }
     };
-    let newest = histories.ok().and_then(|listed| Some(listed.own.last()?.name));
+    // The new cluster continues the backup's history only up to the index at which their data is known to be equal.
+    let is_equal = verdict == Verdict::NothingLater || (histories.is_err() && !may_have_lost_writes);
+    let index = plan.map_or(0, |plan| if is_equal { plan.last.index } else { plan.committed() });
+    let newest = histories.ok().and_then(|listed| listed.newest_proven());
     // Without a parent, a later restore would ask which history is meant.
-    let origin = newest.or_else(|| verified?.name()).map(|history| {
+    let origin = newest.or(verified).map(|history| {
         let mut state = State::restored_from(Bookmark::new(history, index));
         state.is_recovered = true;
         state
     });
-    Comparison {
-        text,
-        origin,
-        ahead: instead,
-        is_ambiguous: rivals.is_some(),
-        may_be_ahead: may_be_ahead || rivals.is_some(),
-    }
+    Comparison { verdict, text, origin }
 }
 
-/// The histories of a target that concern this cluster, oldest first.
+/// The histories of a target that may concern this cluster, oldest first.
 struct Histories {
     target: Target,
-    /// Those that record this cluster's Raft log.
+    /// The one that a directory has compared with its WAL. It may have expired.
+    verified: Option<HistoryName>,
+    /// Those with this cluster's ID.
     own: Vec<History>,
     /// Those of clusters that were restored or recovered from it.
     successors: Vec<History>,
+    /// Later ones without a link. A cluster that was restored from a snapshot file has none.
+    strangers: Vec<History>,
 }
 
 impl Histories {
-    /// A warning, if a restore could not choose among them. Their Raft indexes are then not comparable.
-    fn describe_rivals(&self) -> Option<String> {
-        let all = self.own.iter().chain(&self.successors);
-        let catalog = Catalog {
+    fn judge(&self, disk: &DynDisk, ours: &[&Assessment], plan: Option<&Plan>) -> (Verdict, String) {
+        let target = &self.target;
+        let ahead = furthest(self.own.iter().filter(|history| is_ahead(disk, history, plan)), &self.successors);
+        let doubt = self.doubt(plan).or_else(|| self.doubt_about(disk, ahead?, ours, plan?));
+        if let Some(doubt) = doubt {
+            let catalog = self.catalog();
+            let mut text = format!("Warning: {doubt}. {}\n", catalog.describe(&catalog.histories()));
+            if let Some(history) = self.own.iter().find(|history| Some(history.name) == self.verified) {
+                let finding = match is_ahead(disk, history, plan) {
+                    true => "holds writes that they lack",
+                    false => "holds no later write",
+                };
+                text += &format!("These directories last matched {}, which {finding}.\n", history.name);
+            }
+            let can_restore = !catalog.all.is_empty();
+            return (if can_restore { Verdict::Undecided } else { Verdict::Unusable }, text);
+        }
+        let Some(ahead) = ahead else {
+            return (Verdict::NothingLater, format!("The backup at {target} holds no later write.\n"));
+        };
+        let url = shell_word(format!("{target}/{}{}", ahead.name, target.parameters()));
+        let text = format!("Warning: {IS_AHEAD}. They stay at {url} until you delete it.\n");
+        if ahead.snapshots.is_empty() {
+            return (Verdict::Unusable, text);
+        }
+        let summary = summary(ahead);
+        (Verdict::Ahead { url, summary }, text)
+    }
+
+    /// Those that can be restored.
+    fn catalog(&self) -> Catalog {
+        let all = self.own.iter().chain(&self.successors).chain(&self.strangers);
+        Catalog {
             target: self.target.clone(),
             all: all.filter(|history| !history.snapshots.is_empty()).cloned().collect(),
-        };
-        (catalog.all.len() > 1 && catalog.select(Until::Newest).is_err()).then(|| {
-            let list = catalog.describe(&catalog.histories());
-            format!("Warning: any of several backup histories may hold later writes. {list}\n")
-        })
+        }
     }
+
+    /// Whether a history with this cluster's ID began after the verified one, and does not continue it.
+    fn is_unlinked(&self, history: &History) -> bool {
+        self.verified
+            .is_some_and(|name| history.name > name && history.link_to(name).is_none())
+    }
+
+    fn newest_proven(&self) -> Option<HistoryName> {
+        Some(self.own.iter().rfind(|history| !self.is_unlinked(history))?.name)
+    }
+
+    /// Why the target's Raft indexes may not be comparable with those of the directories.
+    fn doubt(&self, plan: Option<&Plan>) -> Option<&'static str> {
+        let catalog = self.catalog();
+        if catalog.all.len() > 1 && catalog.select(Until::Newest).is_err() {
+            return Some("any of several backup histories may hold later writes");
+        }
+        let is_foreign =
+            |history: &History| self.is_unlinked(history) || plan.is_some_and(|plan| outruns(history, plan));
+        (!self.strangers.is_empty() || self.own.iter().any(is_foreign))
+            .then_some("the backup is of another cluster, which may have replaced this one")
+    }
+
+    /// Why a restore of the history `ahead` may lose writes of the directories.
+    fn doubt_about(&self, disk: &DynDisk, ahead: &History, ours: &[&Assessment], plan: &Plan) -> Option<&'static str> {
+        if let Some(index) = branch_point(ahead, &self.own) {
+            return (index < plan.last.index).then_some(
+                "a cluster was restored or recovered from this one, and these directories hold writes that it lacks",
+            );
+        }
+        if ends_before(ahead, plan) {
+            return Some("the backup has entries that these directories lack, but restores only a lower revision");
+        }
+        let is_restored = self.verified.is_none() && ours.iter().any(|found| found.overview.log.is_restored);
+        (is_restored || ours.iter().any(|found| was_forced(disk, found)))
+            .then_some("this cluster was restored or forced, and the backup may be from before that")
+    }
+}
+
+/// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.
+fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
+    let Ok(Some(lineage)) = Files::new(disk, &found.overview.config.member_dir()).lineage() else {
+        return false;
+    };
+    let members = &found.overview.members.members;
+    lineage.predecessors.iter().any(|it| members.contains_key(&it.member))
 }
 
 /// The index at which `history` left this cluster's, unless it is one of those.
@@ -176,6 +209,12 @@ fn ends_before(history: &History, plan: &Plan) -> bool {
     matches!(end(history), Some((_, Some(revision))) if revision < plan.base.revision)
 }
 
+/// Whether it has more revisions than the directories' Raft log could have produced. An entry creates at most one.
+fn outruns(history: &History, plan: &Plan) -> bool {
+    let entries = history.tip().saturating_sub(plan.base.last.index);
+    matches!(end(history), Some((_, Some(revision))) if revision > plan.base.revision.saturating_add_unsigned(entries))
+}
+
 /// The history from which the most data can be restored.
 fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [History]) -> Option<&'h History> {
     let own = ahead.max_by_key(|history| (!history.snapshots.is_empty(), history.tip()));
@@ -184,12 +223,10 @@ fn furthest<'h>(ahead: impl Iterator<Item = &'h History>, successors: &'h [Histo
         .max_by_key(|history| !history.snapshots.is_empty())
 }
 
-fn list(url: &str, ours: &[&Assessment], verified: Option<&Bookmark>) -> Result<Histories, String> {
+fn list(url: &str, ours: &[&Assessment], verified: Option<HistoryName>) -> Result<Histories, String> {
     let target = Target::open(url)?;
     let mut all = History::list_all(&target).map_err(|error| error.to_string())?;
-    let own = verified
-        .and_then(Bookmark::name)
-        .and_then(|name| all.iter().find(|history| history.name == name));
+    let own = all.iter().find(|history| Some(history.name) == verified);
     let own = own.cloned();
     let cluster = ours.iter().find_map(|survivor| Some(survivor.overview.log.identity?.0.0));
     let cluster = cluster.or_else(|| own.as_ref()?.cluster());
@@ -205,17 +242,26 @@ fn list(url: &str, ours: &[&Assessment], verified: Option<&Bookmark>) -> Result<
             .is_some_and(|own| history.name < own.name && own.link_to(history.name).is_none())
     };
     all.retain(|history| !history.is_empty() && !is_earlier(history));
-    let (own, mut successors): (Vec<_>, Vec<_>) = all.into_iter().partition(|history| history.cluster() == cluster);
-    successors.retain(|history| own.iter().any(|own| history.link_to(own.name).is_some()));
-    match own.is_empty() {
-        true => Err(format!("{target} holds no history of this cluster")),
-        false => Ok(Histories { target, own, successors }),
+    let (own, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|history| history.cluster() == cluster);
+    let is_successor = |history: &History| own.iter().any(|own| history.link_to(own.name).is_some());
+    let (successors, mut strangers): (Vec<_>, Vec<_>) = others.into_iter().partition(is_successor);
+    let since = verified.or(own.first().map(|history| history.name));
+    strangers.retain(|history| Some(history.name) > since);
+    if own.is_empty() && strangers.is_empty() {
+        return Err(format!("{target} holds no history of this cluster"));
     }
+    Ok(Histories {
+        target,
+        verified,
+        own,
+        successors,
+        strangers,
+    })
 }
 
 /// Whether the history has entries that the chosen WAL lacks. Hashes are compared, because a deposed leader's WAL can
 /// be the longer one and still lack what its successor committed.
-fn is_ahead(disk: &DynDisk, history: &History, plan: Option<&Plan>, committed: u64) -> bool {
+fn is_ahead(disk: &DynDisk, history: &History, plan: Option<&Plan>) -> bool {
     let is_in_wal = || {
         let [from, end] = history.last_segment()?.points()?;
         let mut point = from;
@@ -228,52 +274,8 @@ fn is_ahead(disk: &DynDisk, history: &History, plan: Option<&Plan>, committed: u
         }
         Some(end.index == history.tip() && point == end)
     };
-    history.tip() > committed && is_in_wal() != Some(true)
+    history.tip() > plan.map_or(0, Plan::committed) && is_in_wal() != Some(true)
 }
 
 #[cfg(test)]
-mod tests {
-    use backup::object::{Link, Meta, Point, Relation, SnapshotObject};
-    use backup::{HistoryName, Moment};
-
-    use super::*;
-
-    #[test]
-    fn only_the_histories_of_this_cluster_and_its_successors_are_compared() {
-        let dir = tempfile::tempdir().unwrap();
-        let create = |seconds: i64, cluster: u64, parent: Option<HistoryName>| {
-            let name = HistoryName {
-                begun: Moment { seconds },
-                id: 1,
-            };
-            let snapshot = SnapshotObject::name(Point { index: 1, hash: 1 }, name.begun, 1, 1);
-            let mut files = vec![snapshot, Meta { cluster, recipients: 0 }.to_string()];
-            if let Some(parent) = parent {
-                let link = Link {
-                    parent,
-                    relation: Relation::Restored,
-                    index: 1,
-                    tip: 1,
-                    clock: 1,
-                };
-                files.push(link.to_string());
-            }
-            let path = dir.path().join(name.to_string());
-            std::fs::create_dir(&path).unwrap();
-            for file in files {
-                std::fs::write(path.join(file), "only the name is read").unwrap();
-            }
-            name
-        };
-        let _earlier_with_same_id = create(1, 7, None);
-        let own = create(2, 7, None);
-        let successor = create(3, 8, Some(own));
-        let _unrelated = create(4, 9, None);
-
-        let url = format!("file://{}", dir.path().display());
-        let listed = list(&url, &[], Some(&Bookmark::new(own, 1))).unwrap();
-        let names = |histories: &[History]| histories.iter().map(|history| history.name).collect::<Vec<_>>();
-        assert_eq!(names(&listed.own), [own]);
-        assert_eq!(names(&listed.successors), [successor]);
-    }
-}
+mod tests;

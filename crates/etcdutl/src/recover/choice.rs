@@ -3,7 +3,7 @@
 //! A write is acknowledged once a quorum of voters has it in their WALs. So a surviving WAL has it, unless the lost
 //! voters are a quorum by themselves.
 
-use api::MemberId;
+use api::{ClusterId, MemberId};
 use member::cluster::{Member, State};
 use member::internal::assessment::{Assessment, Overview, Plan};
 
@@ -37,6 +37,18 @@ pub fn same_cluster(found: &[Assessment]) -> Vec<&Assessment> {
         (None, members) => members.is_empty() || known.is_empty() || known.iter().any(|id| members.contains_key(id)),
     };
     found.iter().filter(belongs).collect()
+}
+
+pub fn cluster_id(found: &[&Assessment]) -> Option<ClusterId> {
+    found.iter().find_map(|found| Some(found.overview.log.identity?.0))
+}
+
+/// The plan that begins at a damaged database, if it may hold changes to keys that the `trusted` plan lacks.
+pub fn further_but_damaged(found: &[&Assessment], trusted: Option<&Plan>) -> Option<Plan> {
+    let damaged = Plan::select_from(found, |_| true).filter(|plan| plan.base.doubt.is_some())?;
+    let Some(trusted) = trusted else { return Some(damaged) };
+    let has_same_keys = damaged.last.index == damaged.base.last.index && damaged.base.revision == trusted.base.revision;
+    (trusted.last.index < damaged.last.index && !has_same_keys).then_some(damaged)
 }
 
 /// The membership in the directory that has got furthest, whether or not its data is usable.

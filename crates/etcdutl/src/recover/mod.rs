@@ -9,6 +9,7 @@ mod choice;
 mod divergence;
 mod refusals;
 mod report;
+mod restore_offer;
 mod steps;
 pub(crate) mod survivor;
 
@@ -20,10 +21,10 @@ use member::internal::assessment::{Assessment, Plan};
 use member::internal::succession::Predecessor;
 use world::DynDisk;
 
+use self::backup_check::Verdict;
 use self::choice::{Choice, latest_members, same_cluster};
 use crate::Failure;
 use crate::log::Logger;
-use crate::print::shell_word;
 use crate::progress::Progress;
 use crate::restore::{Ancestry, Restore, Until, restore_from};
 
@@ -32,16 +33,8 @@ pub use crate::deprecated::recover::*;
 /// The default of `--bump-revision`.
 const DEFAULT_BUMP: u64 = 1_000_000_000;
 
-const FORKED: &str = "\nWarning: that history is of a cluster that was restored or recovered from this one, and these \
-    directories hold writes that it lacks. Decide which to keep. If that cluster was abandoned, do not restore it.";
-const MAY_BE_FORKED: &str = " If this cluster was forced or restored after that time, these directories have the later \
-    writes: add --ignore-backup.";
 const IGNORED: &str = "Warning: another cluster's directory is ignored. If that cluster has replaced this one, as after a \
     restore, it has the latest writes: name only its directories instead.\n";
-const CAN_RESUME: &str = "These directories are intact, and a quorum. If the backup's later writes are those of an \
-    abandoned cluster, as after an undone recovery, restore nothing, and start the members as usual.\n";
-const UNNAMED: &str = "No file names this member, so add its --name, --initial-cluster and --initial-advertise-peer-urls \
-    to the restore. ";
 
 /// The flags of `recover`, under the same names.
 #[derive(Clone, Debug)]
@@ -107,21 +100,9 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let plan = choice.as_ref().map(|choice| &choice.plan);
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
     let report = report::directories(&survivors, &ours, &state);
-    let cluster = ours
-        .iter()
-        .find_map(|found| found.overview.log.identity)
-        .map(|(cluster, _)| cluster);
     let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
     let foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
-    if let Some(successor) = foreign.iter().find(|found| survivor::succeeds(disk, found, cluster, &state)) {
-        let reason = "was already recovered from this cluster";
-        return Err(refusals::later_cluster(successor, reason, &foreign, request, options, &report));
-    }
-    // A member that was added after a recovery has no lineage, and neither has a restored one.
-    let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
-    let is_ahead = |found: &Assessment| ours.iter().all(|own| revision(own) < revision(found));
-    if let Some(later) = foreign.iter().find(|found| !is_ours(&survivors[0]) || is_ahead(found)) {
-        let reason = "belongs to another cluster, which may be the later one";
+    if let Some((later, reason)) = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state) {
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
     if let Some(reason) = choice.as_ref().and_then(|choice| divergence::find(disk, &ours, choice)) {
@@ -129,12 +110,12 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     }
     let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
     let ignored = if foreign.is_empty() { "" } else { IGNORED };
-    let has_rivals = backup.may_be_ahead || !foreign.is_empty();
-    let must_choose = backup.is_ambiguous && !options.ignores_backup;
+    let has_rivals = backup.verdict != Verdict::NothingLater || !foreign.is_empty();
+    let offers_restore =
+        matches!(backup.verdict, Verdict::Ahead { .. } | Verdict::Undecided) && !options.ignores_backup;
     let intact = choice.as_ref().filter(|choice| choice.has_quorum());
     if let Some(choice) = intact
-        && backup.ahead.is_none()
-        && !must_choose
+        && !offers_restore
     {
         let report = format!("{report}{ignored}{}", backup.text);
         return Err(refusals::intact_quorum(choice, &ours, has_rivals, &report));
@@ -147,55 +128,22 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let output = output_dir(disk, request)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
     let commands = || steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output);
-    let damaged =
-        Plan::select_from(&ours, |_| true).filter(|it| plan.is_none_or(|plan| plan.last.index < it.last.index));
-    let damaged = damaged.filter(|damaged| damaged.base.doubt.is_some());
-    let restore_steps = |url: &str, separator: &str| {
-        let command = restore_command(url, own, &output, request.bump_revision);
-        let identity = if own.is_none() { UNNAMED } else { "" };
-        let resumption = if intact.is_some() { CAN_RESUME } else { "" };
-        let alternative = damaged.as_ref().map_or(String::new(), |plan| {
-            format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
-        });
-        format!(
-            "{resumption}Old members do not stop for a restored cluster, and can serve beside it. So fence them first: \
-             disable their services, and keep a host that you cannot reach powered off. {identity}To keep the \
-             backup's writes, restore it as a one-member cluster, and start that member with its usual flags:\n  \
-             {command}{separator}{}\nTo recover without them{alternative}, add --ignore-backup",
-            commands().join(separator)
-        )
-    };
-    if must_choose {
-        return Err(Failure::new("the backup holds several histories of this cluster").advise(format!(
-            "{report}{}Possible data loss: any write that the chosen history lacks, including those that only these \
-             directories hold. Choose by the times, because a recovery raises the revision. If the directories are as \
-             recent, add --ignore-backup. Otherwise, use a history's URL for HISTORY.\n{}",
-            backup.text,
-            // No directory may move if this is pasted with its placeholder.
-            restore_steps("HISTORY", " && ")
-        )));
-    }
-    if let Some(ahead) = &backup.ahead {
-        return Err(Failure::new(backup_check::IS_AHEAD).advise(format!(
-            "{report}The backup reaches {}. Possible data loss: any write after that.{}\n{}",
-            ahead.summary,
-            if ahead.is_fork {
-                FORKED
-            } else if plan.is_some() {
-                MAY_BE_FORKED
-            } else {
-                ""
-            },
-            restore_steps(&ahead.url, "\n  ")
-        )));
+    let damaged = choice::further_but_damaged(&ours, plan);
+    if offers_restore {
+        let offer = restore_offer::Offer {
+            own,
+            output: &output,
+            bump_revision: request.bump_revision,
+            file_commands: commands(),
+            can_resume: intact.is_some(),
+            damaged: damaged.as_ref(),
+            last_written: plan.and_then(|plan| report::last_written(disk, plan)),
+        };
+        return Err(offer.refusal(&backup, &report));
     }
     if let Some(damaged) = damaged {
-        return Err(refusals::damaged_database(
-            &damaged,
-            plan,
-            &refusals::command(request, options),
-            &report,
-        ));
+        let again = refusals::after_acceptance(disk, &damaged, &ours, request, options);
+        return Err(refusals::damaged_database(&damaged, plan, &again, &report));
     }
     let Some(choice) = &choice else {
         return Err(refusals::nothing_left(&report, &backup.text));
@@ -215,7 +163,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         let surviving_data = SurvivingData {
             plan: choice.plan.clone(),
             origin: backup.origin,
-            ancestry: Ancestry::read(disk, Predecessor::new(cluster, own.id(), &state), dirs),
+            ancestry: Ancestry::read(disk, Predecessor::new(choice::cluster_id(&ours), own.id(), &state), dirs),
         };
         build(disk, surviving_data, own, &output, request.bump_revision, logger)?
     };
@@ -250,19 +198,6 @@ fn alone(own: &Member) -> (&str, String) {
     let name = if own.name.is_empty() { "default" } else { &own.name };
     let pairs: Vec<String> = own.peer_urls.iter().map(|url| format!("{name}={url}")).collect();
     (name, pairs.join(","))
-}
-
-fn restore_command(url: &str, own: Option<&Member>, output: &Path, bump_revision: u64) -> String {
-    let mut text = format!("etcdutl snapshot restore {url} --data-dir={}", shell_word(output.display()));
-    if let Some(own) = own {
-        let (name, cluster) = alone(own);
-        let [name, cluster, urls] = [name, &cluster, &own.peer_urls.join(",")].map(shell_word);
-        text += &format!(" --name={name} --initial-cluster={cluster} --initial-advertise-peer-urls={urls}");
-    }
-    if bump_revision > 0 {
-        text += &format!(" --bump-revision={bump_revision} --mark-compacted");
-    }
-    text
 }
 
 /// Writes the new data directory, and returns its description for the report.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use member::bootstrap::Config;
 use member::internal::assessment::{Assessment, Plan, accept_command};
+use world::DynDisk;
 
 use super::choice::Choice;
 use super::{DEFAULT_BUMP, Options, Recover, display_name};
@@ -47,6 +48,11 @@ pub fn command(request: &Recover, options: &Options) -> String {
 
 /// A line with the command for only these directories.
 fn only(config: &Config, others: &[&Config], request: &Recover, options: &Options) -> String {
+    let name = if config.data_dir == request.data_dir {
+        options.name.clone()
+    } else {
+        None
+    };
     let request = Recover {
         data_dir: config.data_dir.clone(),
         compare: others.iter().map(|other| other.data_dir.clone()).collect(),
@@ -55,7 +61,7 @@ fn only(config: &Config, others: &[&Config], request: &Recover, options: &Option
     let mut options = Options {
         wal_dir: config.wal_dir.clone(),
         compare_wal_dirs: Vec::new(),
-        name: None,
+        name,
         ..options.clone()
     };
     if others.iter().any(|other| other.wal_dir.is_some()) {
@@ -127,6 +133,24 @@ pub fn intact_quorum(choice: &Choice, ours: &[&Assessment], has_rivals: bool, re
     ))
 }
 
+/// A line with the command to run once the damaged database is accepted. It leaves out the directories that contribute
+/// nothing, and whose correct values would then look like another history.
+pub fn after_acceptance(
+    disk: &DynDisk,
+    damaged: &Plan,
+    ours: &[&Assessment],
+    request: &Recover,
+    options: &Options,
+) -> String {
+    let contributes = |config: &Config| damaged.legs.iter().any(|leg| leg.owner.data_dir == config.data_dir);
+    let mut kept: Vec<&Config> = ours.iter().map(|found| &found.overview.config).collect();
+    kept.retain(|config| contributes(config) || !damaged.is_contradicted_by(disk, config));
+    match kept.split_first() {
+        Some((first, others)) if kept.len() < ours.len() => only(first, others, request, options),
+        _ => format!("\n  {}", command(request, options)),
+    }
+}
+
 /// Only the operator can weigh wrong values against lost writes. `trusted` is the best plan without that database.
 pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, report: &str) -> Failure {
     let path = damaged.owner.db_path();
@@ -142,7 +166,7 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
     };
     Failure::new(text).advise(format!(
         "{report}Possible data loss: {} leads to Raft index {}, but keys may be wrong or missing in it. Either {instead}, \
-         or accept the damaged data as valid:\n  {}\n  {again}",
+         or accept the damaged data as valid:\n  {}{again}",
         path.display(),
         damaged.last.index,
         accept_command(&damaged.owner.data_dir),

@@ -109,7 +109,7 @@ pub fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
     )
 }
 
-fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
+pub fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
     let dir = plan.legs.last()?.owner.wal_dir();
     let segment = dir.join(wal::segments(disk, &dir).ok()?.last()?.to_string());
     let modified = std::fs::metadata(segment).ok()?.modified().ok()?;

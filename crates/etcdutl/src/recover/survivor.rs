@@ -11,7 +11,7 @@ use member::internal::succession::{Files, Predecessor};
 use prost::Message;
 use world::DynDisk;
 
-use super::{Options, Recover, refusals};
+use super::{Options, Recover, choice, refusals};
 use crate::print::shell_word;
 use crate::{Failure, files};
 
@@ -59,8 +59,27 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
     Assessment::read(disk, &config).map_err(failure)
 }
 
+/// A `foreign` directory whose cluster may have replaced that of `ours`, and the reason. `first` is the `--data-dir`.
+pub fn later_cluster<'a>(
+    disk: &DynDisk,
+    first: &Assessment,
+    ours: &[&Assessment],
+    foreign: &[&'a Assessment],
+    state: &State,
+) -> Option<(&'a Assessment, &'static str)> {
+    let cluster = choice::cluster_id(ours);
+    if let Some(successor) = foreign.iter().find(|found| succeeds(disk, found, cluster, state)) {
+        return Some((successor, "was already recovered from this cluster"));
+    }
+    // A member that was added after a recovery has no lineage, and neither has a restored one.
+    let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
+    let is_ahead = |found: &Assessment| ours.iter().all(|own| revision(own) < revision(found));
+    let later = foreign.iter().find(|found| std::ptr::eq(**found, first) || is_ahead(found))?;
+    Some((later, "belongs to another cluster, which may be the later one"))
+}
+
 /// Whether this directory of another cluster was recovered from `cluster`, and may have had a leader since.
-pub fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, state: &State) -> bool {
+fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, state: &State) -> bool {
     let (log, files) = (&found.overview.log, Files::new(disk, &found.overview.config.member_dir()));
     let Ok(Some(lineage)) = files.lineage() else { return false };
     let is_predecessor = |it: &Predecessor| match it.cluster.zip(cluster) {

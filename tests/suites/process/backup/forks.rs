@@ -2,6 +2,40 @@
 
 use super::*;
 
+fn listed_histories(refusal: &str) -> Vec<&str> {
+    refusal
+        .lines()
+        .filter_map(|line| Some(line.trim().split_once(": from revision")?.0))
+        .collect()
+}
+
+/// The report or the refusal of a dry run.
+fn dry_run(fixture: &BackupMember, data_dir: &Path) -> String {
+    let request = Recover {
+        data_dir: data_dir.to_owned(),
+        compare: Vec::new(),
+        output_dir: None,
+        bump_revision: 0,
+    };
+    let options = recover::Options {
+        backup: Some(fixture.url.clone()),
+        is_dry_run: true,
+        ..Default::default()
+    };
+    recover_with(&disk(), &request, &options, log::nowhere).unwrap_or_else(|failure| failure.to_stderr(true))
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-a")
+            .args([from, to])
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
 #[tokio::test]
 #[ignore = "long"]
 async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() {
@@ -43,7 +77,9 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
 
         // The operator can keep either side.
         let arguments = refusal.lines().find_map(|line| line.strip_prefix("  etcdutl snapshot restore "));
-        let url = arguments.expect(&refusal).split(' ').next().unwrap();
+        let named = arguments.expect(&refusal).split(' ').next().unwrap();
+        assert_eq!(named == "HISTORY", is_fork);
+        let url = if is_fork { listed_histories(&refusal)[1] } else { named };
         assert_eq!(fixture.restored_revision(url), Ok(successors_last));
         assert!(refusal.contains("add --ignore-backup"), "{refusal}");
         let options = recover::Options {
@@ -66,24 +102,9 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
         assert!(member.terminate().success());
         revision
     };
-    let refusal = || {
-        let request = Recover {
-            data_dir: early.clone(),
-            compare: Vec::new(),
-            output_dir: None,
-            bump_revision: 0,
-        };
-        recover::recover(&disk(), &request, log::nowhere).unwrap_err().to_stderr(true)
-    };
+    let refusal = || dry_run(&fixture, &early);
     write().await;
-    assert!(
-        std::process::Command::new("cp")
-            .arg("-a")
-            .args([data, &early])
-            .status()
-            .unwrap()
-            .success()
-    );
+    copy(data, &early);
     assert!(refusal().contains("nothing is lost"));
     let last = write().await;
     assert!(refusal().contains("etcdutl snapshot restore file:"), "{}", refusal());
@@ -100,44 +121,112 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
     ] {
         assert!(text.contains(expected), "{text}");
     }
-    let urls = text.lines().filter_map(|line| line.trim().split_once(": from revision"));
-    let revisions: Vec<_> = urls.map(|(url, _)| fixture.restored_revision(url)).collect();
+    let revisions: Vec<_> = listed_histories(&text)
+        .into_iter()
+        .map(|url| fixture.restored_revision(url))
+        .collect();
     assert_eq!(revisions, [Ok(last), Ok(unrelated)]);
 }
 
 #[tokio::test]
 #[ignore = "long"]
-async fn recover_keeps_a_restored_directory_whose_backup_ends_before_the_restore() {
+async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_history() {
     let mut fixture = BackupMember::new(&[]);
-    let member = fixture.spec.start();
-    for _ in 0..20 {
-        put(&member, b"before".to_vec()).await;
-    }
+    let [early, forced, restored, recreated] =
+        ["early", "forced", "restored", "recreated"].map(|name| fixture.dir.path().join(name));
+    let write = async |spec: &MemberSpec, count: usize| {
+        let member = spec.start();
+        for _ in 0..count {
+            put(&member, b"value".to_vec()).await;
+        }
+        member
+    };
+    let member = write(&fixture.spec, 0).await;
+    back_up(&member).await;
+    assert!(member.terminate().success());
+    copy(&fixture.spec.data, &early);
+    let member = write(&fixture.spec, 20).await;
     back_up(&member).await;
     assert!(member.terminate().success());
 
-    let (restored, output) = (fixture.dir.path().join("restored"), fixture.dir.path().join("recovered"));
-    let database = std::mem::replace(&mut fixture.spec.data, restored.clone()).join("member/snap/db");
-    let url = format!("http://127.0.0.1:{}", fixture.spec.peer_port);
-    let options = crate::disaster_recovery::restore_options(&database, &restored, 0, &format!("m0={url}"), url);
-    restore(&disk(), &options, log::nowhere).unwrap();
+    // None of the later clusters reaches the backup.
     fixture.spec.extra.clear();
-    let member = fixture.spec.start();
-    let last = put(&member, b"after".to_vec()).await;
-    assert!(member.terminate().success());
+    let url = format!("http://127.0.0.1:{}", fixture.spec.peer_port);
+    let (database, cluster) = (early.join("member/snap/db"), format!("m0={url}"));
+    let options = crate::disaster_recovery::restore_options(&database, &restored, 0, &cluster, url.clone());
+    restore(
+        &disk(),
+        &Restore {
+            initial_cluster_token: "etcd-cluster".into(),
+            ..options
+        },
+        log::nowhere,
+    )
+    .unwrap();
+    let options = crate::disaster_recovery::restore_options(&database, &recreated, 0, &cluster, url);
+    restore(
+        &disk(),
+        &Restore {
+            bump_revision: 1000,
+            mark_compacted: true,
+            ..options
+        },
+        log::nowhere,
+    )
+    .unwrap();
+    copy(&early, &forced);
+    for dir in [&restored, &recreated, &forced] {
+        fixture.spec.data = dir.clone();
+        fixture
+            .spec
+            .extra
+            .extend((*dir == forced).then(|| "--force-new-cluster".to_owned()));
+        assert!(write(&fixture.spec, 1).await.terminate().success());
+    }
+    fs::remove_dir_all(recreated.join("member/wal")).unwrap();
+    for (dir, reason) in [
+        (restored, "Warning: "),
+        (forced, "restored or forced"),
+        (recreated, "only a lower revision"),
+    ] {
+        let text = dry_run(&fixture, &dir);
+        assert!(text.contains(reason) && text.contains("restore HISTORY"), "{text}");
+    }
+}
 
-    fs::remove_dir_all(restored.join("member/wal")).unwrap();
-    let request = Recover {
-        data_dir: restored,
-        compare: Vec::new(),
-        output_dir: Some(output.clone()),
-        bump_revision: 0,
-    };
-    let options = recover::Options {
-        backup: Some(fixture.url.clone()),
-        ..Default::default()
-    };
-    let report = recover_with(&disk(), &request, &options, log::nowhere).unwrap();
-    assert!(report.contains("restores only a lower revision"), "{report}");
-    assert_eq!(hashkv(&disk(), &output.join("member/snap/db"), 0).unwrap().revision, last);
+#[tokio::test]
+#[ignore = "long"]
+async fn recover_notices_the_backup_of_a_cluster_that_was_restored_from_a_file() {
+    for token in ["etcd-cluster", "another"] {
+        let mut fixture = BackupMember::new(&[]);
+        let flags = std::mem::take(&mut fixture.spec.extra);
+        let member = fixture.spec.start();
+        for _ in 0..20 {
+            put(&member, b"before".to_vec()).await;
+        }
+        assert!(member.terminate().success());
+
+        let old = std::mem::replace(&mut fixture.spec.data, fixture.dir.path().join("restored"));
+        let (database, url) = (old.join("member/snap/db"), format!("http://127.0.0.1:{}", fixture.spec.peer_port));
+        let options =
+            crate::disaster_recovery::restore_options(&database, &fixture.spec.data, 0, &format!("m0={url}"), url);
+        restore(
+            &disk(),
+            &Restore {
+                initial_cluster_token: token.into(),
+                ..options
+            },
+            log::nowhere,
+        )
+        .unwrap();
+        fixture.spec.extra = flags;
+        let member = fixture.spec.start();
+        back_up(&member).await;
+        assert!(member.terminate().success());
+        let text = dry_run(&fixture, &old);
+        assert!(
+            text.contains("may have replaced this one") && text.contains("restore HISTORY"),
+            "{text}"
+        );
+    }
 }

@@ -148,3 +148,16 @@ fn a_cluster_with_a_higher_revision_is_offered_with_all_its_directories() {
     let command = format!("--data-dir={} --compare={} ", cluster.dir(3).display(), cluster.dir(4).display());
     assert_refused(cluster.recover(&[1, 3, 2, 4]), &["may be the later one", &command]);
 }
+
+#[test]
+fn a_damaged_database_without_later_keys_loses_to_an_intact_one() {
+    let cluster = Cluster::new(3, "a");
+    cluster.change_database(0, |batch| batch.set_consistent_index(api::RaftIndex(4), api::Term(2)));
+    fs::remove_dir_all(cluster.dir(0).join("member/wal")).unwrap();
+    fs::write(cluster.dir(0).join("member/quarantine"), "unreadable").unwrap();
+    assert_refused(cluster.recover(&[0]), &["accept the damaged data"]);
+    assert_contains(
+        &cluster.recover(&[1, 0]).unwrap(),
+        &["Possible data loss", "up to index 4 were committed"],
+    );
+}

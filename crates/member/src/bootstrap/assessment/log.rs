@@ -143,7 +143,7 @@ pub struct Log {
     /// `last` is its real end: no damage follows that can hide a later entry.
     pub has_end: bool,
     /// A restore has written it, so the database began with keys that no entry has.
-    pub(super) is_restored: bool,
+    pub is_restored: bool,
     /// Every member that a snapshot or an entry names, as last described.
     pub(super) named: BTreeMap<u64, Member>,
 }
