@@ -1,11 +1,12 @@
-//! Typed methods of the etcd API, each with its retry policy. As in clientv3, reads are retried, and most writes are
-//! retried only if they were never sent.
+//! Typed methods of the etcd API, each with its retry policy. Reads are retried, and writes only if they were never
+//! sent.
 
 use api::Status;
 use api::pb::etcdserverpb::*;
 use api::pb::health::{HealthCheckRequest, HealthCheckResponse};
 use api::pb::quorate::*;
 use bytes::Bytes;
+use http2::Encoded;
 
 use crate::{Client, Receiver, RetryPolicy, Sender};
 
@@ -55,8 +56,7 @@ unary! {
     txn(TxnRequest) -> TxnResponse, "/etcdserverpb.KV/Txn", UnlessSent;
     compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact", UnlessSent;
 
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant", Yes;
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", Yes;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", UnlessSent;
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive", Yes;
     lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse, "/etcdserverpb.Lease/LeaseLeases", Yes;
 
@@ -66,7 +66,6 @@ unary! {
     member_update(MemberUpdateRequest) -> MemberUpdateResponse, "/etcdserverpb.Cluster/MemberUpdate", UnlessSent;
     member_promote(MemberPromoteRequest) -> MemberPromoteResponse, "/etcdserverpb.Cluster/MemberPromote", UnlessSent;
 
-    alarm(AlarmRequest) -> AlarmResponse, "/etcdserverpb.Maintenance/Alarm", Yes;
     status(StatusRequest) -> StatusResponse, "/etcdserverpb.Maintenance/Status", Yes;
     defragment(DefragmentRequest) -> DefragmentResponse, "/etcdserverpb.Maintenance/Defragment", UnlessSent;
     hash(HashRequest) -> HashResponse, "/etcdserverpb.Maintenance/Hash", Yes;
@@ -85,7 +84,7 @@ unary! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse, "/etcdserverpb.Auth/AuthEnable", UnlessSent;
     auth_disable(AuthDisableRequest) -> AuthDisableResponse, "/etcdserverpb.Auth/AuthDisable", UnlessSent;
     auth_status(AuthStatusRequest) -> AuthStatusResponse, "/etcdserverpb.Auth/AuthStatus", Yes;
-    authenticate(AuthenticateRequest) -> AuthenticateResponse, "/etcdserverpb.Auth/Authenticate", UnlessSent;
+    authenticate(AuthenticateRequest) -> AuthenticateResponse, "/etcdserverpb.Auth/Authenticate", Yes;
     user_add(AuthUserAddRequest) -> AuthUserAddResponse, "/etcdserverpb.Auth/UserAdd", UnlessSent;
     user_get(AuthUserGetRequest) -> AuthUserGetResponse, "/etcdserverpb.Auth/UserGet", Yes;
     user_list(AuthUserListRequest) -> AuthUserListResponse, "/etcdserverpb.Auth/UserList", Yes;
@@ -104,6 +103,31 @@ unary! {
 }
 
 impl Client {
+    /// `/etcdserverpb.Lease/LeaseGrant`. Without an ID, a retry asks for another lease; an unused one expires.
+    ///
+    /// # Errors
+    /// The call's status.
+    pub async fn lease_grant(&self, request: &LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+        let policy = if request.id == 0 {
+            RetryPolicy::Yes
+        } else {
+            RetryPolicy::UnlessSent
+        };
+        self.unary("/etcdserverpb.Lease/LeaseGrant", request, policy).await
+    }
+
+    /// `/etcdserverpb.Maintenance/Alarm`
+    ///
+    /// # Errors
+    /// The call's status.
+    pub async fn alarm(&self, request: &AlarmRequest) -> Result<AlarmResponse, Status> {
+        let policy = match request.action() {
+            alarm_request::AlarmAction::Get => RetryPolicy::Yes,
+            _ => RetryPolicy::UnlessSent,
+        };
+        self.unary("/etcdserverpb.Maintenance/Alarm", request, policy).await
+    }
+
     /// Opens a watch stream, which takes create, cancel and progress requests.
     ///
     /// # Errors
@@ -127,7 +151,7 @@ impl Client {
     /// # Errors
     /// `Unavailable` if no endpoint is reachable.
     pub async fn snapshot(&self) -> Result<Receiver<SnapshotResponse>, Status> {
-        Ok(self.start_stream(path::SNAPSHOT, &SnapshotRequest {}, false).await?.1)
+        self.server_stream(path::SNAPSHOT, Encoded::message(&SnapshotRequest {})).await
     }
 
     /// Streams the result of a range request, in chunks.
@@ -135,42 +159,6 @@ impl Client {
     /// # Errors
     /// `Unavailable` if no endpoint is reachable.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<Receiver<RangeStreamResponse>, Status> {
-        Ok(self.start_stream(path::RANGE_STREAM, request, false).await?.1)
-    }
-
-    /// Renews a lease once; the response has a TTL of 0 if the lease does not exist.
-    ///
-    /// # Errors
-    /// The call's status.
-    pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        // etcd's gRPC proxy may drop the response once the client has closed its side.
-        let (_sender, mut receiver) = self
-            .with_movable_streams()
-            .start_stream(path::LEASE_KEEP_ALIVE, &LeaseKeepAliveRequest { id }, true)
-            .await?;
-        receiver
-            .message()
-            .await?
-            .ok_or_else(|| Status::new(api::Code::Unavailable, "the stream has ended"))
-    }
-
-    /// Opens a stream and sends one request; does both again after a login if the server rejects the token.
-    async fn start_stream<Q: prost::Message, A: prost::Message + Default>(
-        &self,
-        path: &'static str,
-        request: &Q,
-        keep_open: bool,
-    ) -> Result<(Option<Sender<Q>>, Receiver<A>), Status> {
-        let mut attempts = 0;
-        loop {
-            let (sender, mut receiver) = self.stream::<Q, A>(path).await?;
-            // If the call has already ended, the receiver reports the status.
-            let _ = sender.send(request).await;
-            let sender = keep_open.then_some(sender);
-            attempts += 1;
-            if !self.may_log_in(attempts) || !receiver.is_token_rejected().await {
-                return Ok((sender, receiver));
-            }
-        }
+        self.server_stream(path::RANGE_STREAM, Encoded::message(request)).await
     }
 }

@@ -13,6 +13,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::connection::{ConnectionManager, Link};
+use crate::failover::MAX_MOVES;
 use crate::stream::{Receiver, Sender, stream};
 use crate::{ConnectionInfo, Connector, Endpoint, PlainConnector, path};
 
@@ -26,7 +27,7 @@ const MAX_STREAM_LOGINS: u32 = 5;
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Tried in round-robin order.
+    /// Tried in this order. The client leaves a member that does not serve, once another one does.
     pub endpoints: Vec<Endpoint>,
     /// The timeout for connecting to one endpoint, including the handshakes.
     pub dial_timeout: Duration,
@@ -104,7 +105,7 @@ pub enum RetryPolicy {
 
 struct Inner {
     options: Options,
-    connections: ConnectionManager,
+    connections: Arc<ConnectionManager>,
     metadata: Mutex<Metadata>,
     /// Kept to log in again when the server rejects the token.
     credentials: Mutex<Option<Credentials>>,
@@ -127,6 +128,8 @@ pub struct Client {
     has_movable_streams: bool,
     no_response_timeout: bool,
     unobserved: bool,
+    /// Replaces this client's own metadata.
+    forwarded: Option<Arc<Metadata>>,
 }
 
 /// Why one attempt of a call failed.
@@ -149,6 +152,7 @@ impl Client {
             has_movable_streams: false,
             no_response_timeout: false,
             unobserved: false,
+            forwarded: None,
             inner: Arc::new(Inner {
                 connections: ConnectionManager::new(options.clone(), Arc::new(connector)),
                 options,
@@ -201,10 +205,25 @@ impl Client {
 
     /// Returns a clone whose streams an unfit member may end, because their user opens them again.
     pub(crate) fn with_movable_streams(&self) -> Client {
+        self.connections().enable_monitor();
         Client {
             has_movable_streams: true,
             ..self.clone()
         }
+    }
+
+    /// Returns a clone that sends another caller's metadata, including its token.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forwarding(&self, metadata: Metadata) -> Client {
+        Client {
+            forwarded: Some(Arc::new(metadata)),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn connections(&self) -> &Arc<ConnectionManager> {
+        &self.inner.connections
     }
 
     /// Sets or clears the auth token for later calls.
@@ -259,7 +278,12 @@ impl Client {
             // Boxed, because the async call is recursive.
             Some(credentials) => Box::pin(self.authenticate_as(&credentials)).await.is_ok(),
             // Certificate authentication has no token to renew: permissions changed while the request was in flight.
-            None => error.is(Error::AuthOldRevision) && self.inner.metadata.lock().get("token").is_none(),
+            None => {
+                error.is(Error::AuthOldRevision) && {
+                    let metadata = self.metadata();
+                    metadata.get("token").or(metadata.get("authorization")).is_none()
+                }
+            }
         }
     }
 
@@ -271,9 +295,9 @@ impl Client {
         self.inner.connections.get(None).await.map(drop)
     }
 
-    /// Makes later calls use a new connection, starting at the next endpoint. Calls in flight continue.
+    /// Makes later calls use a new connection, starting at the next endpoint. No call in flight fails for it.
     pub fn switch_endpoint(&self) {
-        self.inner.connections.forget();
+        self.inner.connections.reject(None);
     }
 
     /// Returns the HTTP/2 connection, for callers that send their own metadata. Connects if necessary.
@@ -313,9 +337,14 @@ impl Client {
         let deadline = self.request_timeout.map(|timeout| Instant::now() + timeout);
         let mut attempt = 0;
         let mut token_renewed = false;
+        let mut moves_left = if policy == RetryPolicy::Yes { MAX_MOVES } else { 0 };
         loop {
-            let failure = match self.try_once(path, &request, deadline).await {
-                Ok(response) => return Ok(response),
+            let failure = match self.try_once(path, &request, deadline, moves_left > 0).await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => {
+                    moves_left -= 1;
+                    continue;
+                }
                 Err(failure) => failure,
             };
             // Like grpc-go, report only the second refusal of a call.
@@ -338,25 +367,23 @@ impl Client {
                 token_renewed = true;
                 continue;
             }
-            // A learner rejects a call before it has any effect.
-            if failure.status.is(Error::NotSupportedForLearner) && (attempt as usize) < options.endpoints.len() {
-                self.inner.connections.forget();
-                continue;
-            }
-            let may_retry = policy == RetryPolicy::Yes || failure.unprocessed;
-            if failure.status.code != Code::Unavailable || !may_retry || attempt > options.max_retries {
+            let may_repeat = policy == RetryPolicy::Yes || failure.unprocessed;
+            let may_retry = (failure.status.code == Code::Unavailable && may_repeat) && attempt <= options.max_retries;
+            if !self.leaves_learner(failure.link.as_ref(), &failure.status, attempt) && !may_retry {
                 return Err(failure.status);
             }
             tokio::time::sleep(options.backoff).await;
         }
     }
 
+    /// Returns `None` if the call `may_move`, and the client has left its member.
     async fn try_once(
         &self,
         path: &'static str,
         request: &Encoded,
         deadline: Option<Instant>,
-    ) -> Result<Bytes, Failure> {
+        may_move: bool,
+    ) -> Result<Option<Bytes>, Failure> {
         let link = self.inner.connections.get(deadline).await.map_err(|status| Failure {
             status,
             link: None,
@@ -365,7 +392,9 @@ impl Client {
         let remaining = deadline
             .filter(|_| !self.no_response_timeout)
             .map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let response = link.connection.unary(path, &self.metadata(), remaining, request.clone()).await;
+        let metadata = self.metadata();
+        let call = link.connection.unary(path, &metadata, remaining, request.clone());
+        let response = self.await_response(&link, path, may_move, call).await;
         response.map_err(|error| Failure {
             status: status(error.status),
             link: Some(link),
@@ -390,7 +419,7 @@ impl Client {
         }
         let link = self.inner.connections.get(None).await?;
         let (send, receive) = link.connection.stream(path, &self.metadata(), None).map_err(status)?;
-        Ok(stream(send, receive, self.inner.needs_login.clone()))
+        Ok(stream(send, receive, link, self.inner.needs_login.clone()))
     }
 
     /// Whether to log in again after this many consecutive token rejections on a stream.
@@ -398,8 +427,11 @@ impl Client {
         rejections <= MAX_STREAM_LOGINS && self.inner.credentials.lock().is_some()
     }
 
-    fn metadata(&self) -> Metadata {
-        let mut metadata = self.inner.metadata.lock().clone();
+    pub(crate) fn metadata(&self) -> Metadata {
+        let mut metadata = match &self.forwarded {
+            Some(forwarded) => Metadata::clone(forwarded),
+            None => self.inner.metadata.lock().clone(),
+        };
         if self.require_leader {
             metadata.push("hasleader", "true");
         }
@@ -411,12 +443,12 @@ impl Client {
 }
 
 /// Whether an error text, or a watch's cancel reason, asks for a new login.
-pub(crate) fn is_stale_token(reason: &str) -> bool {
+pub fn is_stale_token(reason: &str) -> bool {
     let stale = [Error::UserEmpty, Error::InvalidAuthToken, Error::AuthOldRevision];
     stale.iter().any(|error| reason.ends_with(error.message()))
 }
 
-fn metadata(token: Option<&str>) -> Metadata {
+pub(crate) fn metadata(token: Option<&str>) -> Metadata {
     let mut metadata = Metadata::new();
     metadata.push("client-api-version", API_VERSION);
     if let Some(token) = token {

@@ -1,64 +1,79 @@
-//! The connection to the cluster. It is opened on first use, and reopened at the next endpoint when it fails.
+//! The connection to the cluster. It is opened on first use, and replaced when it fails or its member stops serving.
+
+mod dialer;
+mod link;
+mod monitor;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{Code, Status};
-use http2::client::Client as Connection;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::channel::status;
-use crate::{ConnectionInfo, Connector, Endpoint, Options};
+use crate::{Connector, Endpoint, Options};
+use dialer::Dialer;
+pub(crate) use link::Link;
+use monitor::Tolerance;
 
-const USER_AGENT: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));
-/// The minimum keepalive interval, as in grpc-go: servers disconnect clients that ping too often. If a server does so
-/// anyway, the interval is doubled for later connections.
-const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay before also dialing the next endpoint, because a host that is down never responds.
-const DIAL_STAGGER: Duration = Duration::from_millis(300);
 /// The delay after a round in which no endpoint was reachable. It doubles up to `MAX_BACKOFF`.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
-/// An established connection and its addresses.
-pub(crate) struct Link {
-    pub connection: Connection,
-    pub info: Option<ConnectionInfo>,
+/// What the client has done or found without being asked.
+#[derive(Clone, Copy, Debug)]
+pub enum Failover<'a> {
+    /// It has left a member for one that serves.
+    Moved {
+        from: &'a Endpoint,
+        to: &'a Endpoint,
+        cause: &'a str,
+    },
+    /// No endpoint is reachable, and calls wait. This is reported once per outage.
+    Unreachable(&'a Status),
 }
 
 pub(crate) struct ConnectionManager {
-    options: Options,
-    connector: Arc<dyn Connector>,
-    /// The index of the endpoint to try next. Locked while connecting, so that concurrent callers share one attempt.
-    next: tokio::sync::Mutex<usize>,
-    current: Mutex<Option<Arc<Link>>>,
-    keepalive_interval: Mutex<Option<Duration>>,
+    pub dialer: Arc<Dialer>,
+    pub log: Mutex<fn(Failover<'_>)>,
+    waits_for_connection: bool,
+    /// Locked while connecting, so that concurrent callers share one attempt.
+    connecting: tokio::sync::Mutex<()>,
+    current: Mutex<Option<Current>>,
+    is_monitored: AtomicBool,
     /// Why the last endpoint could not be reached.
     failure: Mutex<Option<Status>>,
 }
 
+struct Current {
+    link: Arc<Link>,
+    /// The next call needs another connection.
+    is_rejected: bool,
+    /// Holds at most one task, and aborts it when dropped.
+    monitor: JoinSet<()>,
+}
+
 impl ConnectionManager {
-    pub(crate) fn new(options: Options, connector: Arc<dyn Connector>) -> ConnectionManager {
-        ConnectionManager {
-            keepalive_interval: Mutex::new(
-                options.keepalive_interval.map(|interval| interval.max(MIN_KEEPALIVE_INTERVAL)),
-            ),
-            options,
-            connector,
-            next: tokio::sync::Mutex::new(0),
+    pub(crate) fn new(options: Options, connector: Arc<dyn Connector>) -> Arc<ConnectionManager> {
+        Arc::new(ConnectionManager {
+            waits_for_connection: options.wait_for_connection,
+            is_monitored: AtomicBool::new(options.endpoints.len() > 1),
+            dialer: Arc::new(Dialer::new(options, connector)),
+            log: Mutex::new(|_| {}),
+            connecting: tokio::sync::Mutex::default(),
             current: Mutex::default(),
             failure: Mutex::default(),
-        }
+        })
     }
 
     /// Returns the current connection, or dials a new one.
     ///
     /// # Errors
     /// `Unavailable` if no endpoint is reachable, or `DeadlineExceeded` if `deadline` passes first.
-    pub(crate) async fn get(&self, deadline: Option<Instant>) -> Result<Arc<Link>, Status> {
+    pub(crate) async fn get(self: &Arc<Self>, deadline: Option<Instant>) -> Result<Arc<Link>, Status> {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Status::new(Code::DeadlineExceeded, DEADLINE_EXCEEDED));
         }
@@ -75,100 +90,87 @@ impl ConnectionManager {
         })
     }
 
-    pub(crate) fn forget(&self) {
-        *self.current.lock() = None;
+    /// Whether the client leaves a member that does not serve. With one endpoint, it stays by default.
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.is_monitored.load(Ordering::Relaxed)
     }
 
-    fn live_connection(&self) -> Option<Arc<Link>> {
-        self.current.lock().clone().filter(|link| !link.connection.is_closed())
+    /// Monitors a single endpoint too, which may be a load balancer.
+    pub(crate) fn enable_monitor(&self) {
+        self.is_monitored.store(true, Ordering::Relaxed);
     }
 
-    async fn reconnect(&self) -> Result<Arc<Link>, Status> {
-        let mut next = self.next.lock().await;
+    /// Makes the next call connect again. With a `link`, it does so only if that is still the current one, because many
+    /// calls can fail at one member.
+    pub(crate) fn reject(&self, link: Option<&Arc<Link>>) {
+        if let Some(current) = &mut *self.current.lock() {
+            current.is_rejected |= link.is_none_or(|link| Arc::ptr_eq(link, &current.link));
+        }
+    }
+
+    fn live_connection(self: &Arc<Self>) -> Option<Arc<Link>> {
+        let mut current = self.current.lock();
+        let current = current.as_mut().filter(|it| !it.is_rejected && !it.link.connection.is_closed())?;
+        self.start_monitor(current, Tolerance::default());
+        Some(current.link.clone())
+    }
+
+    fn start_monitor(self: &Arc<Self>, current: &mut Current, tolerance: Tolerance) {
+        if !self.is_monitored() || !current.monitor.is_empty() {
+            return;
+        }
+        let (manager, dialer, link) = (Arc::downgrade(self), self.dialer.clone(), current.link.clone());
+        current.monitor.spawn(async move {
+            let started = Instant::now();
+            let (next, cause) = monitor::find_replacement(&link, &dialer, tolerance).await;
+            let Some(manager) = manager.upgrade() else { return };
+            let next = manager.install(next, tolerance.after_move(started.elapsed()));
+            (manager.log.lock())(Failover::Moved {
+                from: &link.endpoint,
+                to: &next.endpoint,
+                cause: &cause,
+            });
+        });
+    }
+
+    fn install(self: &Arc<Self>, link: Link, tolerance: Tolerance) -> Arc<Link> {
+        let link = Arc::new(link);
+        let mut current = Current {
+            link: link.clone(),
+            is_rejected: false,
+            monitor: JoinSet::new(),
+        };
+        self.start_monitor(&mut current, tolerance);
+        *self.failure.lock() = None;
+        let previous = self.current.lock().replace(current);
+        if let Some(previous) = previous {
+            previous.link.leave();
+        }
+        link
+    }
+
+    async fn reconnect(self: &Arc<Self>) -> Result<Arc<Link>, Status> {
+        let _connecting = self.connecting.lock().await;
         let mut backoff = INITIAL_BACKOFF;
         loop {
             if let Some(link) = self.live_connection() {
                 return Ok(link);
             }
-            if self
-                .current
-                .lock()
-                .take()
-                .is_some_and(|link| link.connection.has_pinged_too_often())
-            {
-                let mut interval = self.keepalive_interval.lock();
-                *interval = interval.map(|interval| interval * 2);
-            }
-            match self.dial_all(*next).await {
-                Ok((link, at)) => {
-                    *next = at + 1;
-                    let link = Arc::new(link);
-                    *self.current.lock() = Some(link.clone());
-                    return Ok(link);
+            let previous = self.current.lock().as_ref().map(|current| current.link.clone());
+            match self.dialer.connect(previous.as_deref()).await {
+                // The monitor may have been faster.
+                Ok(link) => {
+                    return Ok(self.live_connection().unwrap_or_else(|| self.install(link, Tolerance::default())));
                 }
-                Err(failure) if self.options.wait_for_connection => *self.failure.lock() = Some(failure),
+                Err(failure) if self.waits_for_connection => {
+                    if self.failure.lock().replace(failure.clone()).is_none() {
+                        (self.log.lock())(Failover::Unreachable(&failure));
+                    }
+                }
                 Err(failure) => return Err(failure),
             }
             sleep(backoff).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
-
-    /// Dials each endpoint once, starting at `first`, and returns the first connection with its endpoint's index. The
-    /// next dial starts when one fails, or after `DIAL_STAGGER`.
-    async fn dial_all(&self, first: usize) -> Result<(Link, usize), Status> {
-        let options = Options {
-            keepalive_interval: *self.keepalive_interval.lock(),
-            ..self.options.clone()
-        };
-        let endpoints = &options.endpoints;
-        let mut untried = (0..endpoints.len()).map(|i| (first + i) % endpoints.len()).peekable();
-        let mut failure = Status::new(Code::Unavailable, "no endpoints");
-        let mut dials = JoinSet::new();
-        loop {
-            if let Some(at) = untried.next() {
-                let (options, connector, endpoint) = (options.clone(), self.connector.clone(), endpoints[at].clone());
-                dials.spawn(async move { dial(&options, connector.as_ref(), &endpoint).await.map(|link| (link, at)) });
-            }
-            tokio::select! {
-                ended = dials.join_next() => match ended {
-                    None => return Err(failure),
-                    Some(Ok(Ok(connected))) => return Ok(connected),
-                    Some(Ok(Err(error))) => failure = error,
-                    Some(Err(error)) => failure = Status::new(Code::Internal, error.to_string()),
-                },
-                () = sleep(DIAL_STAGGER), if untried.peek().is_some() => {}
-            }
-        }
-    }
-}
-
-async fn dial(options: &Options, connector: &dyn Connector, endpoint: &Endpoint) -> Result<Link, Status> {
-    let timed_out = |_| Status::new(Code::Unavailable, format!("cannot connect to {endpoint}: timed out"));
-    timeout(options.dial_timeout, establish(options, connector, endpoint))
-        .await
-        .map_err(timed_out)?
-}
-
-async fn establish(options: &Options, connector: &dyn Connector, endpoint: &Endpoint) -> Result<Link, Status> {
-    let io = connector.connect(endpoint).await;
-    let io = io.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
-    let info = io.ends();
-    let (connection, task) = http2::client::connect(
-        io,
-        http2::client::Options {
-            scheme: if endpoint.is_tls { "https" } else { "http" },
-            authority: endpoint.authority(),
-            user_agent: String::from(USER_AGENT),
-            max_receive_message_bytes: options.max_receive_message_bytes,
-            max_send_message_bytes: options.max_send_message_bytes,
-            keepalive_interval: options.keepalive_interval,
-            keepalive_timeout: options.keepalive_timeout,
-            keepalive_without_streams: options.keepalive_without_streams,
-            ..http2::client::Options::default()
-        },
-    );
-    tokio::spawn(task);
-    connection.wait_for_preface().await.map_err(status)?;
-    Ok(Link { connection, info })
 }

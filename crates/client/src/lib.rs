@@ -4,9 +4,9 @@
 //! an error instead.
 //!
 //! Modules: `endpoint` (URL parsing), `connect` (connectors), `tls` (TLS configuration from files), `connection`
-//! (dialing and failover), `channel` (retries and the auth token), `stream` (typed streaming calls), `calls` (etcd's
-//! methods), `watch` (a watch that resumes after reconnecting), `srv` (DNS discovery), `net` (the TCP connector of all
-//! components), `http1` (pooled HTTP/1.1).
+//! (which member to use), `channel` (retries and the auth token), `failover` (which calls follow to another member),
+//! `stream` (typed streaming calls), `calls` (etcd's methods), `watch`, `lease` and `observation` (streams that
+//! resume), `srv` (DNS discovery), `net` (the TCP connector of all components), `http1` (pooled HTTP/1.1).
 
 mod calls;
 mod channel;
@@ -14,10 +14,13 @@ mod connect;
 mod connection;
 mod deprecated;
 mod endpoint;
+mod failover;
 pub mod http1;
 #[doc(hidden)]
 pub mod internal;
+mod lease;
 pub mod net;
+mod observation;
 pub mod srv;
 mod stream;
 #[cfg(feature = "tls")]

@@ -9,6 +9,7 @@ use http2::{Encoded, MessageReceiver, MessageSender, SendError};
 use prost::Message;
 
 use crate::channel::{is_stale_token, status};
+use crate::connection::Link;
 
 /// The request half of a streaming call. Dropping the last clone closes the request stream.
 pub struct Sender<Q> {
@@ -23,6 +24,11 @@ impl<Q: Message> Sender<Q> {
     /// The call has ended. The [`Receiver`] reports its status.
     pub async fn send(&self, message: &Q) -> Result<(), SendError> {
         self.inner.send(Encoded::message(message)).await
+    }
+
+    /// Sends without waiting. If the call has ended, the receiver reports its status.
+    pub(crate) fn queue(&self, message: Encoded) {
+        let _ = self.inner.send_now(message);
     }
 
     pub fn is_closed(&self) -> bool {
@@ -42,6 +48,7 @@ impl<Q> Clone for Sender<Q> {
 /// The response half of a streaming call. Dropping it cancels the call.
 pub struct Receiver<A> {
     inner: MessageReceiver,
+    pub(crate) link: Arc<Link>,
     /// Set when the server rejects the token, so that the client logs in before its next stream.
     needs_login: Arc<AtomicBool>,
     peeked: Option<Result<Option<bytes::Bytes>, Status>>,
@@ -81,19 +88,17 @@ impl<A: Message + Default> Receiver<A> {
         self.needs_login.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for the first response without consuming it; returns whether the server rejected the token instead.
-    pub(crate) async fn is_token_rejected(&mut self) -> bool {
-        let first = self.bytes().await;
-        self.peeked
-            .insert(first)
-            .as_ref()
-            .is_err_and(|error| is_stale_token(&error.message))
+    /// Waits for the next response or error, without consuming it.
+    pub(crate) async fn peek(&mut self) -> Result<(), Status> {
+        let next = self.bytes().await;
+        self.peeked.insert(next).clone().map(drop)
     }
 }
 
 pub(crate) fn stream<Q, A>(
     send: MessageSender,
     receive: MessageReceiver,
+    link: Arc<Link>,
     needs_login: Arc<AtomicBool>,
 ) -> (Sender<Q>, Receiver<A>) {
     let sender = Sender {
@@ -102,6 +107,7 @@ pub(crate) fn stream<Q, A>(
     };
     let receiver = Receiver {
         inner: receive,
+        link,
         needs_login,
         peeked: None,
         message: PhantomData,

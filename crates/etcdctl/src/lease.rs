@@ -1,23 +1,16 @@
 //! The command `lease`.
 
-use std::time::Duration;
-
 use api::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
-use api::{Code, Error, Status};
+use api::{Error, Status};
 use client::Client;
+use client::internal::LeaseKeeper;
 use compat::strconv::parse_int;
-use tokio::time::Instant;
 
 use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{self, Format, lease_id};
 use crate::{Context, Run};
-
-/// A renewal may take a quarter of the TTL, within these bounds, before the next endpoint is tried.
-const MIN_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 fn id(text: &str) -> Result<i64, Exit> {
     parse_int(text, 16, 64).map_err(|error| Exit::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex")))
@@ -102,11 +95,12 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
         };
     }
     let mut failure = None;
-    let result = keep_alive_loop(&session.client, id, |response, _| {
-        failure = session.printer().lease_renewed(response).err();
-        failure.is_none()
-    })
-    .await;
+    let result = LeaseKeeper::new(&session.client)
+        .keep(id, |response, _| {
+            failure = session.printer().lease_renewed(response).err();
+            failure.is_none()
+        })
+        .await;
     if let Some(failure) = failure {
         return Err(failure);
     }
@@ -127,43 +121,5 @@ async fn keep_alive_once(client: &Client, id: i64) -> Result<LeaseKeepAliveRespo
         Ok(response)
     } else {
         Err(Error::LeaseNotFound.into())
-    }
-}
-
-/// Renews a lease three times per TTL, until it is gone or `on_renewal` returns false. `on_renewal` gets each response
-/// and the time at which its request was sent.
-///
-/// # Errors
-/// The server denies the renewal, and a new login does not help.
-pub async fn keep_alive_loop(
-    client: &Client,
-    id: i64,
-    mut on_renewal: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
-) -> Result<(), Status> {
-    let mut timeout = MAX_TIMEOUT / 2;
-    loop {
-        let sent = Instant::now();
-        match tokio::time::timeout(timeout, keep_alive_once(client, id)).await {
-            Ok(Ok(response)) if on_renewal(&response, sent) => {
-                let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-                timeout = (ttl / 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
-                tokio::time::sleep(ttl / 3).await;
-            }
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => match error.code {
-                Code::NotFound => return Ok(()),
-                Code::InvalidArgument
-                | Code::PermissionDenied
-                | Code::Unauthenticated
-                | Code::FailedPrecondition
-                | Code::Unimplemented => return Err(error),
-                _ => tokio::time::sleep(RETRY_INTERVAL).await,
-            },
-            // The connection to a paused or partitioned member can stay open for longer than the TTL.
-            Err(_) => {
-                timeout = (2 * timeout).min(MAX_TIMEOUT);
-                client.switch_endpoint();
-            }
-        }
     }
 }

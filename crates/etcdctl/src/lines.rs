@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use client::internal::Failover;
 use client::{ConnectionInfo, FailedAttempt};
 use compat::zap::{self, Entry, Field, Level, field};
 
@@ -42,4 +43,12 @@ pub fn log_failed_attempt(logger: &str, endpoint: &str, failed: &FailedAttempt<'
         field("error", failed.status.to_string()),
     ];
     log(Level::Warn, logger, line!(), "retrying of unary invoker failed", &fields);
+}
+
+/// A call that waits for a connection reports that itself, when it times out.
+pub(crate) fn log_failover(failover: Failover<'_>) {
+    if let Failover::Moved { from, to, cause } = failover {
+        let fields = [field("from", from.to_string()), field("to", to.to_string()), field("cause", cause)];
+        log(Level::Warn, "etcd-client", line!(), "left an endpoint that does not serve", &fields);
+    }
 }

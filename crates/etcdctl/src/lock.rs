@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeResponse};
 use bytes::Bytes;
+use client::RetryPolicy;
+use client::internal::LeaseKeeper;
 use compat::zap::{Level, field};
 use tokio::time::Instant;
 
@@ -12,7 +14,7 @@ use crate::concurrency::{Candidate, Observer};
 use crate::exit::{ERROR, Exit, INTERRUPTED, error_text};
 use crate::settings::Session;
 use crate::signals::{INTERRUPT_SIGNALS, any_of};
-use crate::{Context, Run, lease, lines, print, watch};
+use crate::{Context, Run, lines, print, watch};
 
 /// The default TTL of the session's lease, in seconds.
 const SESSION_TTL: i64 = 60;
@@ -28,13 +30,10 @@ struct Lease {
 impl Lease {
     async fn new(session: &Session, ttl: i64) -> Result<Lease, Exit> {
         let granted = session.client.lease_grant(&LeaseGrantRequest { ttl, id: 0 }).await?;
-        let (client, id) = (session.client.clone(), granted.id);
-        let seconds = |ttl: i64| Duration::from_secs(ttl.unsigned_abs());
-        let (extend, valid_until) = tokio::sync::watch::channel(Instant::now() + seconds(granted.ttl));
-        let keep_alive_task = tokio::spawn(async move {
-            lease::keep_alive_loop(&client, id, |response, sent| extend.send(sent + seconds(response.ttl)).is_ok())
-                .await
-        });
+        let (keeper, id) = (LeaseKeeper::new(&session.client), granted.id);
+        let (extend, valid_until) =
+            tokio::sync::watch::channel(Instant::now() + Duration::from_secs(granted.ttl.unsigned_abs()));
+        let keep_alive_task = tokio::spawn(async move { keeper.keep(id, |_, until| extend.send(until).is_ok()).await });
         Ok(Lease {
             id,
             keep_alive_task,
@@ -53,7 +52,10 @@ impl Lease {
         };
         tokio::select! {
             result = &mut self.keep_alive_task => match result {
-                Ok(Err(error)) => { print::to_stderr(&format!("Warning: failed to renew the lease: {}\n", error_text(&error))); "the lease cannot be renewed".to_owned() }
+                Ok(Err(error)) => {
+                    print::to_stderr(&format!("Warning: failed to renew the lease: {}\n", error_text(&error)));
+                    "the lease cannot be renewed".to_owned()
+                }
                 _ => "the lease expired or was revoked".to_owned(),
             },
             () = deleted => "the lease expired or was revoked, or the key was deleted".to_owned(),
@@ -64,8 +66,11 @@ impl Lease {
     /// Stops the renewals and revokes the lease, which deletes its keys.
     async fn revoke(self, session: &Session) {
         self.keep_alive_task.abort();
-        // If the cluster is unreachable, the lease expires instead.
-        let _ = session.timed_client().lease_revoke(&LeaseRevokeRequest { id: self.id }).await;
+        // No other client uses this ID, so a second revocation has no effect. If none succeeds, the lease expires.
+        let (client, request) = (session.timed_client(), LeaseRevokeRequest { id: self.id });
+        let _ = client
+            .unary::<()>("/etcdserverpb.Lease/LeaseRevoke", &request, RetryPolicy::Yes)
+            .await;
     }
 }
 

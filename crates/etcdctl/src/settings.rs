@@ -243,7 +243,9 @@ impl Settings {
             observer: Some(Observer(Arc::new(move |failed| lines::log_failed_attempt(logger, &target, failed)))),
             ..Options::default()
         };
-        Ok(Client::with_connector(options, dialler))
+        let client = Client::with_connector(options, dialler);
+        client.log_failovers(lines::log_failover);
+        Ok(client)
     }
 
     /// Logs in if there are credentials. It is not an error if the cluster has authentication disabled.

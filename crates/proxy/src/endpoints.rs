@@ -48,7 +48,7 @@ impl Site for HttpEndpoints {
                         return response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
                     }
                     let reason = if path == "/health" {
-                        read(&self.cluster.client()).await
+                        read(&self.cluster.client).await
                     } else {
                         self.proxy_health().await
                     };
@@ -68,7 +68,7 @@ impl Site for HttpEndpoints {
 impl HttpEndpoints {
     /// Returns the metrics of the first member that responds.
     async fn upstream_metrics(&self) -> Response<Body> {
-        for endpoint in &self.cluster.client().options().endpoints {
+        for endpoint in self.cluster.client.endpoints() {
             let Ok(url) = url::parse(&endpoint.to_string()) else { continue };
             if let Ok(response) = self.fetcher.call(&url, &Call::get("/metrics"), METRICS_TIMEOUT).await {
                 return response::ok("text/plain; version=0.0.4", Body::full(response.body));

@@ -1,7 +1,7 @@
 //! `etcd gateway start`: a TCP proxy that forwards each connection to one member.
 //!
-//! An unreachable member is skipped until a periodic retry reaches it. The bytes are not inspected, so TLS is end to
-//! end.
+//! An unreachable member is skipped until a periodic retry reaches it, or no other is left. The bytes are not
+//! inspected, so TLS is end to end.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -149,6 +149,12 @@ impl Member {
         format!("{open}{}{close}:{}", self.host, self.port)
     }
 
+    fn activate(&self) {
+        if self.is_inactive.swap(false, Ordering::Relaxed) {
+            log::info("activated", &[field("address", self.address())]);
+        }
+    }
+
     async fn dial(&self) -> io::Result<TcpStream> {
         let dialling = client::dial(&self.host, self.port);
         let stream = tokio::time::timeout(DIAL_TIMEOUT, dialling).await;
@@ -165,13 +171,16 @@ struct Gateway {
 impl Gateway {
     async fn forward(self: Arc<Gateway>, incoming: Incoming) {
         let Ok((mut client, _slot)) = incoming.into_stream() else { return };
+        if let Some(mut stream) = self.connect().await {
+            // If either side fails, closing the other reports it.
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
+        }
+    }
+
+    async fn connect(self: &Arc<Gateway>) -> Option<TcpStream> {
         while let Some(member) = self.pick() {
             match member.dial().await {
-                Ok(mut stream) => {
-                    // If either side fails, closing the other reports it.
-                    let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
-                    return;
-                }
+                Ok(stream) => return Some(stream),
                 Err(error) => {
                     member.is_inactive.store(true, Ordering::Relaxed);
                     let fields = [
@@ -183,14 +192,35 @@ impl Gateway {
                 }
             }
         }
+        // A rolling restart can leave every member marked as inactive. Each that responds is activated, so that the
+        // first does not get all clients.
+        let (sender, mut connected) = tokio::sync::mpsc::channel(1);
+        for index in 0..self.members.len() {
+            let (gateway, sender) = (self.clone(), sender.clone());
+            tokio::spawn(async move {
+                let member = &gateway.members[index];
+                if let Ok(stream) = member.dial().await {
+                    member.activate();
+                    // Only the first connection is needed.
+                    let _ = sender.try_send(stream);
+                }
+            });
+        }
+        drop(sender);
+        connected.recv().await
     }
 
     /// Chooses among the active members with the lowest priority value: by weight, or round-robin if all weights are
     /// zero.
     fn pick(&self) -> Option<&Member> {
-        let reachable = || self.members.iter().filter(|member| !member.is_inactive.load(Ordering::Relaxed));
-        let best = reachable().map(|member| member.priority).min()?;
-        let candidates: Vec<&Member> = reachable().filter(|member| member.priority == best).collect();
+        // One reading of the flags, because another connection may deactivate the last candidate meanwhile.
+        let mut candidates: Vec<&Member> = self
+            .members
+            .iter()
+            .filter(|member| !member.is_inactive.load(Ordering::Relaxed))
+            .collect();
+        let best = candidates.iter().map(|member| member.priority).min()?;
+        candidates.retain(|member| member.priority == best);
         let sequence = self.picks.fetch_add(1, Ordering::Relaxed);
         let total: usize = candidates.iter().map(|member| usize::from(member.weight)).sum();
         if total == 0 {
@@ -213,15 +243,14 @@ impl Gateway {
             let mut dials: FuturesUnordered<_> =
                 inactive.map(|member| async move { (member, member.dial().await) }).collect();
             while let Some((member, dialled)) = dials.next().await {
-                let mut fields = vec![field("address", member.address())];
                 match dialled {
-                    Ok(_) => {
-                        member.is_inactive.store(false, Ordering::Relaxed);
-                        log::info("activated", &fields);
-                    }
+                    Ok(_) => member.activate(),
                     Err(error) => {
-                        fields
-                            .extend([field("interval", self.retry_delay), error_field(&compat::errno::reason(&error))]);
+                        let fields = [
+                            field("address", member.address()),
+                            field("interval", self.retry_delay),
+                            error_field(&compat::errno::reason(&error)),
+                        ];
                         log::warn("failed to activate endpoint (stay inactive for another interval)", &fields);
                     }
                 }

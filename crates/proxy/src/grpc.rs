@@ -242,6 +242,7 @@ impl Cluster {
         let defaults = ClientOptions::default();
         let options = ClientOptions {
             dial_timeout: DIAL_TIMEOUT,
+            wait_for_connection: true,
             max_send_message_bytes: bytes("max-send-bytes").unwrap_or(defaults.max_send_message_bytes),
             max_receive_message_bytes: bytes("max-recv-bytes").unwrap_or(defaults.max_receive_message_bytes),
             keepalive_interval: Some(values.duration("dial-keepalive-time").to_std()).filter(|time| !time.is_zero()),

@@ -15,14 +15,14 @@ use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::response_op::Response;
 use api::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-    WatchCreateRequest,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use api::pb::mvccpb::KeyValue;
 use api::pb::mvccpb::event::EventType;
 use api::{Code, Error};
 use bytes::Bytes;
+use client::internal::LeaseKeeper;
 use client::{Client, Watch};
 use futures_util::future::try_join_all;
 use http2::{Context, Status};
@@ -269,7 +269,7 @@ impl Leasing {
 
     async fn run(self: Arc<Leasing>) {
         loop {
-            let (client, mut lease) = (self.upstream.client(), 0);
+            let (client, mut lease) = (self.upstream.client.clone(), 0);
             let Err(error) = self.run_session(&client, &mut lease).await;
             {
                 let mut state = self.state.lock();
@@ -308,29 +308,18 @@ impl Leasing {
             ..WatchCreateRequest::default()
         };
         let mut watch = Watch::new(client, watched);
-        let (keep_alives, mut renewals) = client.lease_keep_alive().await?;
-        let mut ticker = tokio::time::interval(ttl / 3);
-        // When the oldest unanswered keepalive was sent. Its response extends the lease to at least one TTL after that.
-        let mut sent = None;
+        let keeper = LeaseKeeper::new(client);
+        let mut renewals = std::pin::pin!(keeper.keep(granted.id, |_, until| {
+            self.state.lock().valid_until = Some(until);
+            true
+        }));
         {
             let mut state = self.state.lock();
             (state.lease, state.valid_until) = (granted.id, Some(start + ttl));
         }
         loop {
             tokio::select! {
-                _ = ticker.tick() => {
-                    sent.get_or_insert_with(Instant::now);
-                    // If the stream has ended, the receiver reports why.
-                    let _ = keep_alives.send(&LeaseKeepAliveRequest { id: granted.id }).await;
-                }
-                renewal = renewals.message() => {
-                    if renewal?.is_none_or(|renewal| renewal.ttl <= 0) {
-                        return Err(Error::LeaseNotFound.into());
-                    }
-                    if let Some(sent) = sent.take() {
-                        self.state.lock().valid_until = Some(sent + ttl);
-                    }
-                }
+                ended = &mut renewals => return ended.and(Err(Error::LeaseNotFound.into())),
                 changes = watch.next() => {
                     let changes = changes?;
                     if changes.canceled {

@@ -12,6 +12,7 @@ mod leasing;
 mod namespace;
 mod registry;
 mod services;
+mod streams;
 mod upstream;
 mod watch;
 

@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use api::Status;
-use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, Member, PutRequest, RangeRequest};
+use api::pb::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
 use client::Client;
+use client::internal::LeaseKeeper;
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 
@@ -50,7 +51,7 @@ impl Registry {
             return;
         }
         loop {
-            if let Err(error) = self.register(&upstream.client()).await {
+            if let Err(error) = self.register(&upstream.client).await {
                 log::warn(
                     "failed to register the proxy",
                     &[field("prefix", &self.prefix), error_field(&error.message)],
@@ -79,16 +80,7 @@ impl Registry {
             "registered new grpc-proxy endpoint",
             &[field("prefix", &self.prefix), field("addr", &self.address)],
         );
-        let (sender, mut receiver) = client.lease_keep_alive().await?;
-        let interval = Duration::from_millis((granted.ttl.max(1) as u64 * 1000) / 3);
-        loop {
-            // If the stream has ended, the receiver reports why.
-            let _ = sender.send(&LeaseKeepAliveRequest { id: granted.id }).await;
-            match receiver.message().await? {
-                Some(response) if response.ttl > 0 => tokio::time::sleep(interval).await,
-                _ => return Ok(()),
-            }
-        }
+        LeaseKeeper::new(client).keep(granted.id, |_, _| true).await
     }
 
     /// The proxies that MemberList returns instead of the cluster's members. With `None`, the call is forwarded.

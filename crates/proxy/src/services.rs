@@ -19,7 +19,8 @@ use super::cache::{Cache, Interval, Lookup};
 use super::leasing::Leasing;
 use super::namespace::decode_operation;
 use super::registry::Registry;
-use super::upstream::{Upstream, malformed, namespace_status, path, to_grpc_status};
+use super::streams;
+use super::upstream::{Upstream, malformed, path, to_grpc_status};
 use super::watch::Watches;
 
 /// The optional features that the flags enable.
@@ -80,7 +81,7 @@ impl http2::Service for Services {
         if METHODS[index as usize].method == Method::Watch {
             return Box::pin(inner.watches.clone().serve(cx, requests, responses));
         }
-        Box::pin(async move { inner.stream(index as usize, cx, requests, responses).await })
+        Box::pin(async move { streams::serve(&inner.upstream, index as usize, cx, requests, responses).await })
     }
 
     fn observe(&self, method: MethodId, event: CallEvent) {
@@ -125,13 +126,7 @@ impl Inner {
                 response?
             }
             Method::MemberList => {
-                match self
-                    .options
-                    .registry
-                    .members(&self.upstream.client())
-                    .await
-                    .map_err(to_grpc_status)?
-                {
+                match self.options.registry.members(&self.upstream.client).await.map_err(to_grpc_status)? {
                     Some(members) => {
                         return Ok(Encoded::message(&MemberListResponse { header: None, members }));
                     }
@@ -196,49 +191,6 @@ impl Inner {
 
     fn update_cache_metric(&self) {
         self.metrics.grpc_proxy_cache_keys_total.set(self.cache.len() as i64);
-    }
-
-    /// Forwards messages in both directions until the cluster ends the call.
-    async fn stream(
-        &self,
-        index: usize,
-        cx: Context,
-        mut requests: MessageReceiver,
-        responses: MessageSender,
-    ) -> Result<(), Status> {
-        let method = METHODS[index].method;
-        let namespace = self.upstream.namespace.as_ref();
-        let (sender, mut receiver) = self.upstream.stream(path(index), &cx.metadata).await?;
-        let to_cluster = async move {
-            while let Some(message) = requests.message().await? {
-                let message = match namespace {
-                    Some(namespace) => namespace.prefix_request(method, &message).map_err(namespace_status)?,
-                    None => message,
-                };
-                if sender.send(message.into()).await.is_err() {
-                    break;
-                }
-            }
-            // Half-close the upstream call. The other future keeps forwarding its responses.
-            drop(sender);
-            std::future::pending::<Result<(), Status>>().await
-        };
-        let to_client = async {
-            while let Some(message) = receiver.message().await? {
-                let message = match namespace {
-                    Some(namespace) => namespace.strip_response(method, message).map_err(malformed)?,
-                    None => message,
-                };
-                if responses.send(message.into()).await.is_err() {
-                    return Err(Status::canceled());
-                }
-            }
-            Ok(())
-        };
-        tokio::select! {
-            failed = to_cluster => failed,
-            ended = to_client => ended,
-        }
     }
 }
 

@@ -1,23 +1,19 @@
 //! Forwards calls to the cluster with the client's metadata, and unary calls with its deadline.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use api::methods::METHODS;
+use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::MemberListRequest;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use client::Client;
-use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Metadata, Status};
+use client::internal::Failover;
+use client::{Client, RetryPolicy};
+use http2::{Code, Context, Status};
 use prost::DecodeError;
 use telemetry::log::{self, error_field, field};
 use tokio::time::Instant;
 
 use super::namespace::{Namespace, NamespaceError};
-
-/// The delay before a call that certainly reached no member is retried on the next one.
-const BACKOFF: Duration = Duration::from_millis(25);
-const MAX_TRIES: u32 = 100;
 
 /// The gRPC paths, in the order of `METHODS`.
 static PATHS: LazyLock<Vec<String>> =
@@ -30,33 +26,33 @@ pub fn path(index: usize) -> &'static str {
 /// The cluster to which the proxy forwards.
 #[derive(Clone)]
 pub struct Upstream {
-    client: Arc<ArcSwap<Client>>,
+    pub client: Client,
     pub namespace: Option<Namespace>,
 }
 
 impl Upstream {
     pub fn new(client: Client, namespace: Option<Namespace>) -> Upstream {
-        Upstream {
-            client: Arc::new(ArcSwap::from_pointee(client)),
-            namespace,
-        }
+        client.spread();
+        client.log_failovers(log_failover);
+        Upstream { client, namespace }
     }
 
-    /// A client of the current endpoints. It does not follow later changes, so do not cache it.
-    pub fn client(&self) -> Client {
-        Client::clone(&self.client.load())
+    /// The client for one caller's requests.
+    pub fn client_for(&self, cx: &Context) -> Client {
+        let timeout = cx.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        self.client.with_timeout(timeout).forwarding(cx.metadata.clone())
     }
 
-    /// Refreshes the endpoints from the member list every `interval`. Calls in flight stay on their connections.
+    /// Refreshes the endpoints from the member list every `interval`.
     pub async fn auto_sync<E: std::fmt::Display>(
         self,
         interval: Duration,
         connect: impl Fn(&[String]) -> Result<Client, E>,
     ) {
-        let mut known: Vec<String> = self.client().options().endpoints.iter().map(ToString::to_string).collect();
+        let mut known: Vec<String> = self.client.endpoints().iter().map(ToString::to_string).collect();
         loop {
             tokio::time::sleep(interval).await;
-            let found = match self.client().member_list(&MemberListRequest { linearizable: true }).await {
+            let found = match self.client.member_list(&MemberListRequest { linearizable: true }).await {
                 Ok(list) => list.members,
                 Err(error) => {
                     log::warn("auto sync endpoints failed", &[error_field(&error.message)]);
@@ -75,7 +71,7 @@ impl Upstream {
             match connect(&urls) {
                 Ok(client) => {
                     log::info("set etcd endpoints by autoSync", &[field("endpoints", urls.clone())]);
-                    self.client.store(Arc::new(client));
+                    self.client.set_endpoints(client.endpoints());
                     known = urls;
                 }
                 Err(error) => log::warn("auto sync endpoints failed", &[error_field(&error)]),
@@ -87,44 +83,41 @@ impl Upstream {
     pub async fn forward(&self, index: usize, cx: &Context, message: &Bytes) -> Result<Bytes, Status> {
         let method = METHODS[index].method;
         let Some(namespace) = &self.namespace else {
-            return self.unary(path(index), cx, message.clone()).await;
+            return self.unary(index, cx, message.clone()).await;
         };
         let message = namespace.prefix_request(method, message).map_err(namespace_status)?;
-        let response = self.unary(path(index), cx, message).await?;
+        let response = self.unary(index, cx, message).await?;
         namespace.strip_response(method, response).map_err(malformed)
     }
 
-    pub async fn unary(&self, path: &'static str, cx: &Context, message: impl Into<Encoded>) -> Result<Bytes, Status> {
-        let message = message.into();
-        let mut tries = 0;
-        loop {
-            let timeout = cx.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            let error = match self.client().connection().await {
-                Err(error) => to_grpc_status(error),
-                Ok(connection) => match connection.unary(path, &cx.metadata, timeout, message.clone()).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) if !error.unprocessed => return Err(error.status),
-                    Err(error) => error.status,
-                },
-            };
-            tries += 1;
-            if error.code != Code::UNAVAILABLE || tries >= MAX_TRIES {
-                return Err(error);
-            }
-            tokio::time::sleep(BACKOFF).await;
-        }
-    }
-
-    pub async fn stream(
-        &self,
-        path: &'static str,
-        metadata: &Metadata,
-    ) -> Result<(MessageSender, MessageReceiver), Status> {
-        self.client()
-            .connection()
+    async fn unary(&self, index: usize, cx: &Context, message: Bytes) -> Result<Bytes, Status> {
+        let (client, policy) = (self.client_for(cx), retry_policy(METHODS[index].method));
+        client
+            .unary_bytes(path(index), message.into(), policy)
             .await
-            .map_err(to_grpc_status)?
-            .stream(path, metadata, None)
+            .map_err(to_grpc_status)
+    }
+}
+
+fn retry_policy(method: Method) -> RetryPolicy {
+    use Method as M;
+    match method {
+        M::Range | M::LeaseTimeToLive | M::LeaseLeases | M::MemberList | M::Leader | M::Authenticate => {
+            RetryPolicy::Yes
+        }
+        _ => RetryPolicy::UnlessSent,
+    }
+}
+
+fn log_failover(failover: Failover<'_>) {
+    match failover {
+        Failover::Moved { from, to, cause } => log::warn(
+            "left an endpoint that does not serve",
+            &[field("from", from.to_string()), field("to", to.to_string()), field("cause", cause)],
+        ),
+        Failover::Unreachable(error) => {
+            log::warn("no endpoint is reachable; calls wait", &[error_field(&error.message)])
+        }
     }
 }
 

@@ -104,7 +104,7 @@ impl Rules {
             M::Hash | M::HashKv | M::Defragment | M::MoveLeader => VOTER,
             M::Status | M::Snapshot | M::BackupStatus | M::BackupSnapshot => LOCAL,
             M::Report | M::Traffic | M::Space | M::Quotas | M::Metrics => LOCAL,
-            M::HealthCheck | M::HealthList | M::HealthWatch => LOCAL,
+            M::HealthCheck | M::HealthList | M::HealthWatch => VOTER,
         }
     }
 }

@@ -1,40 +1,31 @@
-//! A client's watch stream: event filters, the response queue and progress requests.
+//! A client's watch stream: event filters and the response queue.
 
-use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use api::pb::etcdserverpb::{ResponseHeader, WatchResponse};
+use api::pb::etcdserverpb::watch_create_request::FilterType;
+use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::Event;
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
+use client::internal::NO_WATCH;
 use http2::{Code, Encoded, MessageSender, Status};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 
-use super::SharedWatch;
-
 /// With more queued than this, the stream fails with `Unavailable`, so that the client reconnects and resumes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
-/// The watch ID of responses that belong to no single watch.
-pub const NO_WATCH: i64 = -1;
 
 pub struct Stream {
+    /// Unique in this process.
+    pub number: u64,
     pub responses: MessageSender,
-    pub watches: Mutex<BTreeMap<i64, Arc<SharedWatch>>>,
-    pub progress: Mutex<Option<Progress>>,
-    pub failure: OnceLock<Status>,
-    pub failed: Notify,
-}
-
-/// A pending progress request: the shared watches that have not reported yet, and the lowest revision so far.
-pub struct Progress {
-    pub awaited: Vec<Arc<SharedWatch>>,
-    pub header: ResponseHeader,
+    failure: OnceLock<Status>,
+    failed: Notify,
 }
 
 /// The event types that a watcher receives, and whether they include `prev_kv`.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventFilter {
     pub puts: bool,
     pub deletes: bool,
@@ -55,6 +46,15 @@ pub fn progress_response(header: ResponseHeader) -> WatchResponse {
 }
 
 impl EventFilter {
+    pub fn of(request: &WatchCreateRequest) -> EventFilter {
+        let without = |kind: FilterType| !request.filters.contains(&(kind as i32));
+        EventFilter {
+            puts: without(FilterType::Noput),
+            deletes: without(FilterType::Nodelete),
+            prev_kv: request.prev_kv,
+        }
+    }
+
     /// Encodes the matching events from revision `from` on as a partial `WatchResponse`, to be appended to a header.
     pub fn encode(self, events: &[Event], from: i64) -> Bytes {
         let wanted = |event: &&Event| {
@@ -79,18 +79,25 @@ impl EventFilter {
 
 impl Stream {
     pub fn new(responses: MessageSender) -> Arc<Stream> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
         Arc::new(Stream {
+            number: COUNT.fetch_add(1, Ordering::Relaxed),
             responses,
-            watches: Mutex::default(),
-            progress: Mutex::default(),
             failure: OnceLock::new(),
             failed: Notify::new(),
         })
     }
 
-    pub fn free_id(&self) -> i64 {
-        let watches = self.watches.lock();
-        (0..).find(|id| !watches.contains_key(id)).unwrap_or_default()
+    /// Responds to a create request that has failed.
+    pub fn reject(&self, reason: &str) {
+        self.send_response(&WatchResponse {
+            header: Some(ResponseHeader::default()),
+            watch_id: NO_WATCH,
+            created: true,
+            canceled: true,
+            cancel_reason: reason.to_owned(),
+            ..WatchResponse::default()
+        });
     }
 
     pub fn send_response(&self, response: &WatchResponse) {
@@ -111,6 +118,10 @@ impl Stream {
     }
 
     fn queue(&self, message: Encoded) {
+        // The client would resume after this response, although an earlier one may have been dropped.
+        if self.failure.get().is_some() {
+            return;
+        }
         if self.responses.queued_bytes() > MAX_QUEUED_BYTES {
             return self.fail(Status::new(Code::UNAVAILABLE, "the client is too slow for its watches"));
         }
@@ -123,20 +134,9 @@ impl Stream {
         self.failed.notify_one();
     }
 
-    /// Records that `shared` has delivered all events up to `header`. Responds to the progress request after the last
-    /// report.
-    pub fn on_progress(&self, shared: &SharedWatch, header: ResponseHeader) {
-        let mut pending = self.progress.lock();
-        let Some(progress) = pending.as_mut() else { return };
-        let before = progress.awaited.len();
-        progress.awaited.retain(|awaited| !std::ptr::eq(Arc::as_ptr(awaited), shared));
-        if progress.awaited.len() < before && header.revision < progress.header.revision {
-            progress.header = header;
-        }
-        if progress.awaited.is_empty() {
-            let header = progress.header;
-            *pending = None;
-            self.send_response(&progress_response(header));
-        }
+    /// Waits for [`Stream::fail`].
+    pub async fn failure(&self) -> Status {
+        self.failed.notified().await;
+        self.failure.get().cloned().unwrap_or_else(Status::canceled)
     }
 }

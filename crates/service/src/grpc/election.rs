@@ -27,6 +27,7 @@ pub async fn campaign(client: InternalClient, message: Bytes) -> Result<Encoded,
     let request: CampaignRequest = decode(message)?;
     let session = Session::open(client, request.lease).await?;
     let entry = session.clone().acquire(request.name.clone(), request.value.clone()).await?;
+    session.confirm(&entry, "election: session is expired").await?;
     let leader = LeaderKey {
         name: request.name,
         key: entry.key,

@@ -147,7 +147,8 @@ impl Session {
 
     /// Creates the session's key under `name`. An existing key keeps its position, and gets the new value.
     async fn enqueue(&self, name: &[u8], value: Bytes) -> Result<QueueEntry, Status> {
-        let key: Bytes = [name, format!("/{:x}", self.lease).as_bytes()].concat().into();
+        let sign = if self.lease < 0 { "-" } else { "" };
+        let key: Bytes = [name, format!("/{sign}{:x}", self.lease.unsigned_abs()).as_bytes()].concat().into();
         let get = pb::RangeRequest {
             key: key.clone(),
             ..Default::default()
@@ -207,6 +208,27 @@ impl Session {
             }
         });
         receiver.await.map_err(|_| Status::from(api::Error::Stopped))?
+    }
+
+    /// Fails with the text `expired` if the key was deleted during its wait. A key that was created again does not count,
+    /// because it is at the end of the queue. Returns a header as of which the session is first.
+    pub async fn confirm(
+        &self,
+        entry: &QueueEntry,
+        expired: &'static str,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        if entry.is_first {
+            return Ok(entry.header);
+        }
+        let request = pb::RangeRequest {
+            key: entry.key.clone(),
+            ..Default::default()
+        };
+        let found: pb::RangeResponse = self.client.call(Method::Range, &request).await?;
+        match found.kvs.first() {
+            Some(own) if own.create_revision == entry.create_revision => Ok(found.header),
+            _ => Err(Status::new(Code::Unknown, expired)),
+        }
     }
 
     async fn wait_for_older(&self, name: &[u8], entry: &QueueEntry) -> Result<(), Status> {

@@ -1,0 +1,120 @@
+//! One established connection, and the probes that tell whether its member serves.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use api::pb::etcdserverpb::RangeRequest;
+use api::pb::health::HealthCheckResponse;
+use api::pb::health::health_check_response::ServingStatus;
+use api::{Code, Error, Status};
+use http2::Encoded;
+use prost::Message;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::channel::{metadata, status};
+use crate::{ConnectionInfo, Endpoint, path};
+
+/// A call that takes this long makes the monitor check for a quorum.
+const OVERDUE: Duration = Duration::from_millis(500);
+/// So does one that is cancelled or fails after this long, because its deadline may be shorter than `OVERDUE`.
+const ABANDONED: Duration = Duration::from_millis(100);
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+
+/// Both are calls that every etcd serves, so no policy on HTTP/2 pings applies to them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    /// The member responds, is a voter, and knows a leader. It needs no user, and costs the cluster nothing.
+    Leader,
+    /// The member completes a linearizable read. It checks permissions only afterwards, so a denial is a success.
+    Quorum,
+}
+
+pub(crate) struct Link {
+    pub connection: http2::client::Client,
+    pub info: Option<ConnectionInfo>,
+    pub(super) endpoint: Endpoint,
+    pub(super) keepalive_interval: Option<Duration>,
+    /// Notified when a call suggests that the member does not serve.
+    pub(super) suspicion: Notify,
+    pub(super) is_left: watch::Sender<bool>,
+}
+
+impl Link {
+    pub(super) fn leave(&self) {
+        self.is_left.send_replace(true);
+    }
+
+    /// Completes once new calls use another connection. This one stays open until its calls have ended.
+    pub(crate) async fn left(&self) {
+        // `self` owns the sender, so the wait cannot fail.
+        let _ = self.is_left.subscribe().wait_for(|is_left| *is_left).await;
+    }
+
+    /// Awaits a response that should be quick, and tells the monitor if it is not.
+    pub(crate) async fn time<T, E>(&self, response: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let (mut response, mut wait) = (
+            pin!(response),
+            Wait {
+                link: self,
+                since: Some(Instant::now()),
+            },
+        );
+        let Ok(result) = timeout(OVERDUE, &mut response).await else {
+            drop(wait);
+            return response.await;
+        };
+        if result.is_ok() {
+            wait.since = None;
+        }
+        result
+    }
+
+    pub(super) async fn probe(&self, probe: Probe) -> Result<(), Status> {
+        let (path, request) = match probe {
+            Probe::Leader => (HEALTH_CHECK, Encoded::empty()),
+            Probe::Quorum => {
+                let read = RangeRequest {
+                    key: "health".into(),
+                    count_only: true,
+                    ..RangeRequest::default()
+                };
+                (path::RANGE, Encoded::message(&read))
+            }
+        };
+        let mut metadata = metadata(None);
+        metadata.push("hasleader", "true");
+        match self
+            .connection
+            .unary(path, &metadata, None, request)
+            .await
+            .map_err(|error| status(error.status))
+        {
+            Ok(response) if probe == Probe::Leader => match HealthCheckResponse::decode(response) {
+                Ok(health) if health.status() == ServingStatus::NotServing => {
+                    Err(Status::new(Code::Unavailable, "it reports NOT_SERVING"))
+                }
+                _ => Ok(()),
+            },
+            Ok(_) => Ok(()),
+            Err(error) if error.is(Error::UserEmpty) || error.is(Error::PermissionDenied) => Ok(()),
+            // etcd's gRPC proxy has no health service.
+            Err(error) if error.code == Code::Unimplemented => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Raises a suspicion when it is dropped late, unless `since` was cleared.
+struct Wait<'l> {
+    link: &'l Link,
+    since: Option<Instant>,
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        if self.since.is_some_and(|since| since.elapsed() >= ABANDONED) {
+            self.link.suspicion.notify_one();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides when to leave a member, without that member's cooperation.
+//!
+//! The client leaves only for a member that completes a linearizable read while its own fails a probe. So an election,
+//! a general overload or a lost quorum moves no client, and serializable reads keep working.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::dialer::{DIAL_STAGGER, Dialer};
+use super::link::{Link, Probe};
+use crate::Endpoint;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum pause between two probes.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
+const MIN_TOLERANCE: Duration = Duration::from_millis(500);
+const MAX_TOLERANCE: Duration = Duration::from_secs(4);
+/// After this long at one member, the tolerance is at its minimum again.
+const SETTLED: Duration = Duration::from_secs(30);
+/// A candidate gets a new connection after this long, because its address may lead to another member by then.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a probe may fail before the search for another member begins. It grows with each move, so that a load which
+/// slows every member in turn does not circle among them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tolerance {
+    recent_moves: u32,
+}
+
+impl Tolerance {
+    fn after(self, stay: Duration) -> Duration {
+        let doublings = if stay < SETTLED { self.recent_moves } else { 0 };
+        MAX_TOLERANCE.min(MIN_TOLERANCE.saturating_mul(2u32.saturating_pow(doublings)))
+    }
+
+    pub fn after_move(self, stay: Duration) -> Tolerance {
+        let earlier = if stay < SETTLED { self.recent_moves } else { 0 };
+        Tolerance {
+            recent_moves: earlier.saturating_add(1),
+        }
+    }
+}
+
+/// Returns the connection to use instead of `link`, and the cause.
+pub(super) async fn find_replacement(link: &Link, dialer: &Arc<Dialer>, tolerance: Tolerance) -> (Link, String) {
+    let started = Instant::now();
+    loop {
+        sleep(PROBE_PAUSE).await;
+        let probe = match timeout(PROBE_INTERVAL - PROBE_PAUSE, link.suspicion.notified()).await {
+            Ok(()) => Probe::Quorum,
+            Err(_) => Probe::Leader,
+        };
+        let mut cause = "it does not respond in time".to_owned();
+        let passes = async {
+            while let Err(error) = link.probe(probe).await {
+                cause = error.message.into_owned();
+                sleep(PROBE_PAUSE).await;
+            }
+        };
+        let replacement = async {
+            sleep(tolerance.after(started.elapsed())).await;
+            let found = search(link, dialer).await;
+            // After an election, all members recover at about the same time.
+            sleep(PROBE_PAUSE).await;
+            found
+        };
+        tokio::select! {
+            biased;
+            () = passes => {}
+            found = replacement => return (found, cause),
+        }
+    }
+}
+
+async fn search(current: &Link, dialer: &Arc<Dialer>) -> Link {
+    loop {
+        let mut candidates = JoinSet::new();
+        for (endpoint, position) in dialer.endpoints_after(Some(current)).into_iter().zip(0..) {
+            let dialer = dialer.clone();
+            candidates.spawn(async move {
+                sleep(DIAL_STAGGER * position).await;
+                timeout(CANDIDATE_TIMEOUT, once_serving(&dialer, &endpoint)).await
+            });
+        }
+        while let Some(result) = candidates.join_next().await {
+            if let Ok(Ok(link)) = result {
+                return link;
+            }
+        }
+        sleep(PROBE_PAUSE).await;
+    }
+}
+
+async fn once_serving(dialer: &Dialer, endpoint: &Endpoint) -> Link {
+    loop {
+        if let Ok(link) = dialer.dial(endpoint).await {
+            while !link.connection.is_closed() {
+                if link.probe(Probe::Leader).await.is_ok() && link.probe(Probe::Quorum).await.is_ok() {
+                    return link;
+                }
+                sleep(PROBE_PAUSE).await;
+            }
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tolerance_grows_with_quick_moves_and_ends_with_a_long_stay() {
+        let moves = std::iter::successors(Some(Tolerance::default()), |it| Some(it.after_move(Duration::ZERO)));
+        let moves: Vec<Tolerance> = moves.take(40).collect();
+        let millis = [0, 1, 2, 3, 39].map(|count| moves[count].after(Duration::ZERO).as_millis());
+        assert_eq!(millis, [500, 1000, 2000, 4000, 4000]);
+        assert_eq!(moves[39].after(SETTLED), MIN_TOLERANCE);
+        assert_eq!(moves[39].after_move(SETTLED).recent_moves, 1);
+    }
+}

@@ -1,0 +1,215 @@
+//! Runs a [`Table`] on a stream, and replaces that stream when necessary.
+
+use std::future::pending;
+use std::time::Duration;
+
+use api::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use api::{Error, Status};
+use http2::Encoded;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::table::{Table, Ticket, Update, WatchKey};
+use crate::channel::is_stale_token;
+use crate::failover::{REOPEN_DELAY, Resumption, stream_ended};
+use crate::{Client, Receiver, Sender};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while a caller waits for progress.
+const URGENT_INTERVAL: Duration = Duration::from_millis(100);
+/// After this many ignored requests, they become this many times rarer. etcd's proxy logs an error for each.
+const MAX_IGNORED: u32 = 10;
+/// How long watches wait for a member that the client has left, if they could not resume at the new one.
+const MAX_STAY: Duration = Duration::from_secs(30);
+
+type Halves = (Sender<WatchRequest>, Receiver<WatchResponse>);
+
+/// Any number of watches on one stream.
+pub struct WatchSet {
+    client: Client,
+    table: Table,
+    stream: Option<Halves>,
+    /// Opens the next stream. It is a task, so that it survives a cancelled [`WatchSet::next`].
+    opening: JoinSet<Result<Halves, Status>>,
+    /// When the client left the member of `stream`.
+    left_at: Option<Instant>,
+    resumption: Resumption,
+    /// Token rejections since the last response.
+    rejections: u32,
+    polled_at: Instant,
+    ignored_polls: u32,
+}
+
+impl WatchSet {
+    pub fn new(client: &Client) -> WatchSet {
+        WatchSet {
+            client: client.with_movable_streams(),
+            table: Table::default(),
+            stream: None,
+            opening: JoinSet::new(),
+            left_at: None,
+            resumption: Resumption::default(),
+            rejections: 0,
+            polled_at: Instant::now(),
+            ignored_polls: 0,
+        }
+    }
+
+    pub fn add(&mut self, request: WatchCreateRequest) -> WatchKey {
+        self.table.add(request)
+    }
+
+    pub fn remove(&mut self, key: WatchKey) {
+        self.table.remove(key);
+    }
+
+    /// The first revision whose events the watch has not returned.
+    pub fn position(&self, key: WatchKey) -> i64 {
+        self.table.position(key)
+    }
+
+    /// An [`Update::Progress`] with this ticket or a later one follows, once all watches have caught up.
+    pub fn request_progress(&mut self) -> Ticket {
+        if !self.table.owes_progress() {
+            self.polled_at = Instant::now();
+        }
+        self.table.request_progress()
+    }
+
+    /// Sends the pending requests, and waits for an update. Cancel safe.
+    ///
+    /// # Errors
+    /// A status that is not retryable.
+    pub async fn next(&mut self) -> Result<Update, Status> {
+        loop {
+            let requests = self.table.take_requests();
+            if self.table.is_empty() {
+                *self = WatchSet {
+                    table: std::mem::take(&mut self.table),
+                    ..WatchSet::new(&self.client)
+                };
+                return pending().await;
+            }
+            let next_poll = self.next_poll();
+            let Some((sender, receiver)) = &mut self.stream else {
+                match self.opening.join_next().await {
+                    Some(opened) => self.on_opened(opened.unwrap_or_else(|_| Err(stream_ended())))?,
+                    None => self.open(Duration::ZERO),
+                }
+                continue;
+            };
+            for request in requests {
+                sender.queue(Encoded::message(&WatchRequest {
+                    request_union: Some(request),
+                }));
+            }
+            let link = receiver.link.clone();
+            tokio::select! {
+                received = receiver.message() => {
+                    if let Some(update) = self.on_received(received.and_then(|it| it.ok_or_else(stream_ended)))? {
+                        return Ok(update);
+                    }
+                }
+                () = link.left(), if self.opening.is_empty() => {
+                    self.left_at = Some(Instant::now());
+                    self.open(Duration::ZERO);
+                }
+                Some(Ok(opened)) = self.opening.join_next() => self.on_opened(opened)?,
+                () = sleep_until(next_poll) => {
+                    (self.polled_at, self.ignored_polls) = (Instant::now(), self.ignored_polls.saturating_add(1));
+                    self.table.poll_progress();
+                }
+            }
+        }
+    }
+
+    fn next_poll(&self) -> Instant {
+        let interval = if self.table.owes_progress() {
+            URGENT_INTERVAL
+        } else {
+            PROGRESS_INTERVAL
+        };
+        self.polled_at
+            + if self.ignored_polls < MAX_IGNORED {
+                interval
+            } else {
+                interval * MAX_IGNORED
+            }
+    }
+
+    /// The member that was left may only have paused. So while its stream is open, a move must not end a watch for a
+    /// compaction or an expired token.
+    fn open(&mut self, delay: Duration) {
+        let can_stay = self.stream.is_some() && self.left_at.is_some_and(|at| at.elapsed() < MAX_STAY);
+        let oldest = if can_stay { self.table.oldest().cloned() } else { None };
+        let client = self.client.clone();
+        self.opening = JoinSet::new();
+        self.opening.spawn(async move {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            if let Some(watch) = oldest {
+                check_resumable(&client, watch).await?;
+            }
+            client.watch().await
+        });
+    }
+
+    fn on_opened(&mut self, opened: Result<Halves, Status>) -> Result<(), Status> {
+        match opened {
+            Ok(stream) => {
+                (self.stream, self.polled_at, self.ignored_polls) = (Some(stream), Instant::now(), 0);
+                self.table.restart();
+            }
+            Err(_) if self.stream.is_some() => self.open(PROGRESS_INTERVAL),
+            Err(error) => self.reopen(error)?,
+        }
+        Ok(())
+    }
+
+    fn on_received(&mut self, received: Result<WatchResponse, Status>) -> Result<Option<Update>, Status> {
+        let is_rejected = match &received {
+            Ok(response) => response.created && is_stale_token(&response.cancel_reason),
+            Err(error) => is_stale_token(&error.message),
+        };
+        self.rejections = if is_rejected { self.rejections + 1 } else { 0 };
+        if is_rejected && self.client.may_log_in(self.rejections) {
+            if let Some((_, receiver)) = self.stream.take() {
+                receiver.reject_token();
+            }
+            self.open(Duration::ZERO);
+            return Ok(None);
+        }
+        let response = match received {
+            Ok(response) => response,
+            Err(error) => return self.reopen(error).map(|()| None),
+        };
+        self.resumption.on_response();
+        let update = self.table.receive(response);
+        if let Some(Update::Progress(..)) = update {
+            self.ignored_polls = 0;
+        }
+        Ok(update)
+    }
+
+    fn reopen(&mut self, error: Status) -> Result<(), Status> {
+        let link = self.stream.take().map(|(_, receiver)| receiver.link);
+        self.resumption.on_error(&self.client, link.as_ref(), error)?;
+        self.open(REOPEN_DELAY);
+        Ok(())
+    }
+}
+
+async fn check_resumable(client: &Client, watch: WatchCreateRequest) -> Result<(), Status> {
+    let read = RangeRequest {
+        key: if watch.key.is_empty() { "\0".into() } else { watch.key },
+        revision: watch.start_revision,
+        serializable: true,
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    match client.unobserved().range(&read).await {
+        Err(error) if error.is(Error::Compacted) || is_stale_token(&error.message) => Err(error),
+        _ => Ok(()),
+    }
+}
