@@ -26,8 +26,8 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
 /// Rejects the options that RangeStream does not support, with etcd's `Unimplemented` messages. The caller also runs
 /// [`range`].
 pub fn range_stream(request: &RangeRequest) -> Result<(), api::Status> {
-    // A target other than the key sorts even without an order. Each chunk continues after the last key of the previous.
-    if request.sort_target != SortTarget::Key as i32 || request.sort_order == SortOrder::Descend as i32 {
+    let ascending = request.sort_target == SortTarget::Key as i32 && request.sort_order == SortOrder::Ascend as i32;
+    if request.sort_order != SortOrder::None as i32 && !ascending {
         let text = "RangeStream does not support custom sort orders";
         return Err(api::Status::new(api::Code::Unimplemented, text));
     }

@@ -1,6 +1,7 @@
 //! RangeStream: one range in chunks, all read at the same revision.
 
 use api::pb::etcdserverpb::RangeRequest;
+use api::pb::etcdserverpb::range_request::SortTarget;
 use bytes::{BufMut, Bytes, BytesMut};
 use world::fail;
 use world::internal::cold;
@@ -38,7 +39,10 @@ pub struct RangeStream {
 impl RangeStream {
     pub(crate) fn new(store: Store, mut request: RangeRequest, max_request_bytes: usize) -> RangeStream {
         let remaining = (request.limit > 0).then_some(request.limit);
-        request.limit = remaining.map_or(FIRST_CHUNK_KEYS, |remaining| remaining.min(FIRST_CHUNK_KEYS));
+        // A chunk continues after the previous one's last key, so a range in any other order is a single chunk.
+        if request.sort_target() == SortTarget::Key {
+            request.limit = remaining.map_or(FIRST_CHUNK_KEYS, |remaining| remaining.min(FIRST_CHUNK_KEYS));
+        }
         RangeStream {
             store,
             request,

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"quorate/tests/harness"
@@ -36,6 +38,16 @@ var allClients = []client{
 	{name: "python-one", library: "python", subnet: 9},
 	{name: "node-one", library: "node", subnet: 10},
 	{name: "node-all", library: "node", subnet: 11, allMembers: true},
+	{name: grpcProxy, library: "clientv3", subnet: 12, allMembers: true},
+	{name: gateway, library: "clientv3", subnet: 13, allMembers: true},
+	{name: etcdctl, library: etcdctl, subnet: 14, allMembers: true},
+}
+
+// Each system runs its own build of these clients.
+const grpcProxy, gateway, etcdctl = "grpc-proxy", "gateway", "etcdctl"
+
+func (c client) isShipped() bool {
+	return c.name == grpcProxy || c.name == gateway || c.name == etcdctl
 }
 
 // addSubnet gives the client a source address of its own, because Quorate recognizes clients by it. Not every library can bind one.
@@ -63,7 +75,14 @@ func (c client) route(cluster *harness.Cluster, target, port int) (endpoints []s
 	for offset := range members {
 		endpoints = append(endpoints, fmt.Sprintf("10.77.%d.%d:%d", c.subnet, (target+offset)%memberCount+1, port))
 	}
-	if c.proxy == nil {
+	switch {
+	case c.name == grpcProxy:
+		return []string{startGRPCProxy(cluster, cluster.Members[target], endpoints)}, members
+	case c.name == gateway:
+		// With the default delay, etcd's would not work again in time after a rolling restart.
+		address, _ := startShipped(cluster, gateway, "--retry-delay=20s", "--endpoints="+strings.Join(endpoints, ","))
+		return []string{memberURL(address)}, members
+	case c.proxy == nil:
 		return endpoints, members
 	}
 	address, file := cluster.ReserveAddress(), filepath.Join(cluster.Dir, c.name+".conf")
@@ -71,6 +90,40 @@ func (c client) route(cluster *harness.Cluster, target, port int) (endpoints []s
 	noError(os.WriteFile(file, []byte(config), 0o600))
 	cluster.Spawn(c.name, command...).Await("listens", func() bool { return isListening(address) })
 	return []string{address}, members
+}
+
+func startShipped(cluster *harness.Cluster, kind string, flags ...string) (address string, process *harness.Process) {
+	address = cluster.ReserveAddress()
+	process = cluster.Spawn(kind, append([]string{"env", singleThreadedGo, binDir + "/etcd", kind, "start", "--listen-addr=" + address}, flags...)...)
+	process.Await("listens", func() bool { return isListening(address) })
+	return address, process
+}
+
+// startGRPCProxy starts proxies until one uses the faulty member. Ours picks one member at random, and etcd's uses all in turn.
+func startGRPCProxy(cluster *harness.Cluster, target *harness.Member, endpoints []string) (address string) {
+	id := responders(target.ClientURL)[0]
+	await("a proxy uses the faulty member", func() bool {
+		var process *harness.Process
+		address, process = startShipped(cluster, grpcProxy, append(endpointFlags(endpoints), "--advertise-client-url=")...)
+		if slices.Contains(responders(address), id) {
+			return true
+		}
+		process.Kill()
+		return false
+	})
+	return address
+}
+
+// responders returns the member IDs in the responses to some reads.
+func responders(endpoint string) (ids []uint64) {
+	reader := connect(endpoint)
+	defer reader.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
+	defer cancel()
+	for range 2 * memberCount {
+		ids = append(ids, must(reader.Get(ctx, "load")).Header.MemberId)
+	}
+	return ids
 }
 
 // isListening does not connect, because that would advance a proxy's round robin past the faulty member.

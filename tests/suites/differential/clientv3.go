@@ -1,12 +1,8 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"fmt"
-	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,62 +15,44 @@ const leaseSeconds = 10
 // A goSession is the clientv3 side of the protocol of [library].
 type goSession struct {
 	*clientv3.Client
-	name string
-}
-
-func serveClientv3() {
-	sessions := map[string]goSession{}
-	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		words := strings.Fields(input.Text())
-		switch name, command := words[0], words[1]; command {
-		case "open":
-			sessions[name] = goSession{connect(strings.Split(words[3], ",")...), name}
-			go sessions[name].open(must(strconv.Atoi(words[2])))
-		case "close":
-			go sessions[name].Close()
-			delete(sessions, name)
-		default:
-			go sessions[name].call(command, words[2])
-		}
-	}
+	reporter
 }
 
 // connect uses the keepalive settings of the Kubernetes API server.
 func connect(endpoints ...string) *clientv3.Client {
-	return must(clientv3.New(clientv3.Config{
-		Endpoints: endpoints, Logger: zap.NewNop(), DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second,
-	}))
+	config := clientv3.Config{
+		Endpoints: endpoints, TLS: clientTLS(endpoints[0]), Logger: zap.NewNop(),
+		DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second,
+	}
+	if *usePasswords {
+		config.Username, config.Password = user, password
+	}
+	return must(clientv3.New(config))
 }
 
-func (s goSession) report(words ...any) {
-	fmt.Println(s.name, strings.ReplaceAll(fmt.Sprintln(words...), "\n", " "))
-}
+func (s goSession) close() { s.Close() }
 
 func (s goSession) open(copies int) {
-	defer func() {
-		if failure := recover(); failure != nil {
-			s.report("opened", failure)
-		}
-	}()
 	ctx := s.Ctx()
 	// An observer needs a session, but does not depend on its lease.
 	election := concurrency.NewElection(must(concurrency.NewSession(s.Client, concurrency.WithTTL(3600))), electionName)
 	// Streams spread over the members only once all connections are ready.
 	time.Sleep(500 * time.Millisecond)
 	for n := range copies {
-		watcher := clientv3.NewWatcher(s.Client)
+		watcher := s.newWatcher(ctx)
 		s.watch(fmt.Sprint("plain", n), tickKey, watcher.Watch(ctx, tickKey))
 		s.watch(fmt.Sprint("quiet", n), quietKey, watcher.Watch(ctx, quietKey))
 	}
 	for n := range copies {
 		// After a Get at another member, a watch from the next revision is ahead of a stalled member. That member then cannot report
 		// progress to the other watches on the same gRPC stream.
-		watcher := clientv3.NewWatcher(s.Client)
+		watcher := s.newWatcher(ctx)
 		s.watch(fmt.Sprint("quiet-with-future", n), quietKey, watcher.Watch(ctx, quietKey))
 		watcher.Watch(ctx, "future", clientv3.WithRev(1<<40))
 	}
 	for n := range copies {
-		s.watch(fmt.Sprint("leader", n), tickKey, clientv3.NewWatcher(s.Client).Watch(clientv3.WithRequireLeader(ctx), tickKey))
+		ctx := clientv3.WithRequireLeader(ctx)
+		s.watch(fmt.Sprint("leader", n), tickKey, s.newWatcher(ctx).Watch(ctx, tickKey))
 	}
 	var leases []clientv3.LeaseID
 	for range copies {
@@ -83,8 +61,22 @@ func (s goSession) open(copies int) {
 	for _, id := range leases {
 		s.keepAlive(id)
 	}
+	s.Watcher = s.newWatcher(ctx)
 	s.observe(election)
-	s.report("opened")
+}
+
+// newWatcher returns one with a gRPC stream of its own. clientv3 logs in for each stream, and etcd's proxy can take the token to a member
+// that does not know it yet. That is no effect of a fault, so the stream is opened in advance.
+func (s goSession) newWatcher(ctx context.Context) clientv3.Watcher {
+	watcher := clientv3.NewWatcher(s.Client)
+	if *usePasswords {
+		await("a watch stream opens", func() bool {
+			response := <-watcher.Watch(ctx, "unused", clientv3.WithCreatedNotify())
+			return response.Created && response.Err() == nil
+		})
+		time.Sleep(100 * time.Millisecond)
+	}
+	return watcher
 }
 
 func (s goSession) watch(stream, key string, responses clientv3.WatchChan) {
@@ -128,17 +120,13 @@ func (s goSession) keepAlive(id clientv3.LeaseID) {
 	}()
 }
 
-func (s goSession) call(method, number string) {
+func (s goSession) call(method string) error {
 	ctx, cancel := context.WithTimeout(s.Ctx(), callTimeout)
 	defer cancel()
-	// Large enough for the faults that lose large packets.
-	operation := clientv3.OpPut("load", strings.Repeat("x", 2000))
+	operation := clientv3.OpPut("load", loadValue)
 	if method == "get" {
 		operation = clientv3.OpGet("load")
 	}
-	if _, err := s.Do(ctx, operation); err != nil {
-		s.report("done", number, err)
-	} else {
-		s.report("done", number)
-	}
+	_, err := s.Do(ctx, operation)
+	return err
 }

@@ -25,6 +25,10 @@ type fault struct {
 	duration time.Duration
 	// A disk fault with a syncDelay slows the disk, instead of hanging it.
 	syncDelay time.Duration
+	// A procedure replaces the gray fault. It fails unless it takes effect.
+	procedure procedure
+	// The history is compacted after each event.
+	compacts bool
 }
 
 func (f fault) String() string { return f.Name }
@@ -43,10 +47,15 @@ func allFaults() (faults []fault) {
 	for _, gray := range harness.GrayFaults {
 		faults = append(faults, fault{GrayFault: gray, duration: lastingDuration})
 	}
-	return faults
+	isolated := fault{GrayFault: harness.FindGrayFault("isolated"), duration: lastingDuration, compacts: true}
+	isolated.Name = "isolated-compacted"
+	return slices.Concat(faults, []fault{isolated}, processFaults())
 }
 
 func (f fault) inject(network *harness.Network, c *harness.Cluster, leader int) (heal func()) {
+	if f.procedure != nil {
+		return f.procedure(c, c.Members[f.Target(c, leader)])
+	}
 	if f.syncDelay == 0 {
 		return network.Inject(f.GrayFault, c, leader)
 	}
@@ -58,6 +67,9 @@ func (f fault) inject(network *harness.Network, c *harness.Cluster, leader int) 
 // watchEffect reads the counters that the fault must raise. Call its result after the fault: it describes the increase, and panics if
 // that is too small. The counters do not depend on how a system responds to the fault.
 func (f fault) watchEffect(c *harness.Cluster, target *harness.Member) (prove func() string) {
+	if f.procedure != nil {
+		return func() string { return "the procedure has run" }
+	}
 	if f.Path != (harness.Path{}) {
 		before := retransmissionTimeouts(c)
 		return func() string {

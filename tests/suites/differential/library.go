@@ -42,8 +42,8 @@ func startLibrary(name, logDir string) *library {
 	dir := must(filepath.Abs(*installed))
 	var command *exec.Cmd
 	switch name {
-	case "clientv3":
-		command = exec.Command(must(os.Executable()), "-serve-clientv3")
+	case "clientv3", "etcdctl":
+		command = exec.Command(must(os.Executable()), "-serve="+name, fmt.Sprint("-tls=", *useTLS), fmt.Sprint("-passwords=", *usePasswords))
 	case "jetcd":
 		// The optimizing compiler would take more CPU time than the test.
 		command = exec.Command("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx256m",
@@ -55,7 +55,7 @@ func startLibrary(name, logDir string) *library {
 	}
 	l := &library{name: name, log: filepath.Join(logDir, fmt.Sprintf("%s.%d.log", name, *workerID))}
 	// gRPC would obey the caller's proxy settings.
-	command.Env = []string{"PATH=" + os.Getenv("PATH"), singleThreadedGo}
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + os.TempDir(), singleThreadedGo}
 	command.Stderr = must(os.Create(l.log))
 	l.input = must(command.StdinPipe())
 	reports := bufio.NewScanner(must(command.StdoutPipe()))

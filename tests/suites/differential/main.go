@@ -19,15 +19,17 @@ import (
 )
 
 var (
-	injector   = flag.String("faults", "", "the binary of tests/suites/faults")
-	installed  = flag.String("installed", "", "the directory in which tests/suites/differential/run has installed the clients")
-	clientList = flag.String("clients", "", "comma-separated clients; empty means all")
-	runs       = flag.Int("runs", 3, "how often each system gets each fault")
-	parallel   = flag.Int("parallel", 6, "how many clusters run at once")
-	strict     = flag.Bool("strict", false, "exit with status 1 if a cell is worse than etcd's")
-	logDir     = flag.String("logs", "", "keep the logs of members, proxies and clients in this directory")
-	workerID   = flag.Int("worker", 0, "internal: run the trials that arrive on standard input")
-	isClientv3 = flag.Bool("serve-clientv3", false, "internal: be the process of the clientv3 library")
+	injector     = flag.String("faults", "", "the binary of tests/suites/faults")
+	installed    = flag.String("installed", "", "the directory in which tests/suites/differential/run has installed the clients")
+	clientList   = flag.String("clients", "", "comma-separated clients; empty means all")
+	runs         = flag.Int("runs", 3, "how often each system gets each fault")
+	parallel     = flag.Int("parallel", 6, "how many clusters run at once")
+	strict       = flag.Bool("strict", false, "exit with status 1 if a cell is worse than etcd's")
+	logDir       = flag.String("logs", "", "keep the logs of members, proxies and clients in this directory")
+	workerID     = flag.Int("worker", 0, "internal: run the trials that arrive on standard input")
+	served       = flag.String("serve", "", "internal: be the process of this library")
+	useTLS       = flag.Bool("tls", false, "require mTLS; selects only the clients that ship with etcd")
+	usePasswords = flag.Bool("passwords", false, "require a password; selects only the clients that ship with etcd")
 
 	ours, etcd = newSystem("ours"), newSystem("etcd")
 )
@@ -43,7 +45,7 @@ type system struct {
 func newSystem(name string) *system {
 	return &system{
 		name:   name,
-		binary: flag.String(name, "", "the server binary of this side"),
+		binary: flag.String(name, "", "the server binary of this side; its etcdctl must be in the same directory"),
 		save:   flag.String("save-"+name, "", "write the results of -"+name+" to this file, one line per run"),
 		load:   flag.String("load-"+name, "", "read results from this file, instead of running -"+name),
 	}
@@ -85,12 +87,16 @@ func main() {
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if *isClientv3 {
-		serveClientv3()
+	if *served != "" {
+		serveLibrary(*served)
 		return
 	}
 	faults := choose(allFaults(), flag.Args())
 	clients := choose(allClients, strings.FieldsFunc(*clientList, func(r rune) bool { return r == ',' }))
+	if *useTLS || *usePasswords {
+		clients = slices.DeleteFunc(clients, func(c client) bool { return !c.isShipped() })
+		check(len(clients) > 0, "-tls and -passwords support none of these clients")
+	}
 	if *workerID != 0 {
 		serveTrials(clients)
 		return
@@ -102,7 +108,7 @@ func main() {
 
 	comparison := comparison{faults, clients}
 	comparison.printTables()
-	worse, problems := comparison.printVerdict(), comparison.printProblems()
+	worse, problems := comparison.printVerdict()+comparison.printLateFailures(), comparison.printProblems()
 	if problems > 0 || *strict && worse > 0 {
 		os.Exit(1)
 	}

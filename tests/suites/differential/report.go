@@ -146,6 +146,29 @@ func (c comparison) printVerdict() int {
 	return len(worse)
 }
 
+// printLateFailures returns the number of runs in which our gRPC proxy failed a call long after one member's fault began.
+func (c comparison) printLateFailures() int {
+	const limitSeconds = 10
+	var late []string
+	runs, latest := 0, 0.0
+	for _, f := range c.faults {
+		if f.Name == rollingRestartName {
+			continue
+		}
+		for _, run := range ours.cells(f, grpcProxy) {
+			runs, latest = runs+1, max(latest, run.LastFailure)
+			if run.LastFailure >= limitSeconds {
+				late = append(late, fmt.Sprintf("%v: at %.1f s", f, run.LastFailure))
+			}
+		}
+	}
+	if runs > 0 {
+		fmt.Printf("In %d runs, no call through our gRPC proxy failed that started over %.1f s after the fault.\n", runs, latest)
+	}
+	printList(fmt.Sprintf("Calls through it failed after %d s:", limitSeconds), late)
+	return len(late)
+}
+
 // printProblems returns the number of invalid runs and of faults that lack results.
 func (c comparison) printProblems() int {
 	var problems []string

@@ -57,10 +57,12 @@ func (s *source) tryWrite(ctx context.Context, keys ...string) (revision int64, 
 }
 
 // tick writes events until the context ends.
-func (s *source) tick(ctx context.Context) {
+func (s *source) tick(ctx context.Context, compacts bool) {
 	for next := time.Now(); sleepUntil(ctx, next); next = time.Now().Add(tickInterval) {
 		attempt, cancel := context.WithTimeout(context.Background(), time.Second)
-		_, _ = s.tryWrite(attempt, tickKey)
+		if revision, err := s.tryWrite(attempt, tickKey); err == nil && compacts {
+			_, _ = s.Compact(attempt, revision)
+		}
 		cancel()
 	}
 }

@@ -102,7 +102,10 @@ func (e *experiment) run(t trial) (r result) {
 			r.Problem = fmt.Sprint(failure)
 		}
 	}()
-	var config harness.Config
+	config := harness.Config{Dir: clusterDir, TLS: certificate()}
+	noError(os.RemoveAll(clusterDir))
+	noError(os.Mkdir(clusterDir, 0o700))
+	noError(os.Symlink(filepath.Dir(must(filepath.Abs(t.Binary))), binDir))
 	if *logDir != "" {
 		config.LogDir = filepath.Join(*logDir, t.String())
 		noError(os.MkdirAll(config.LogDir, 0o700))
@@ -124,7 +127,7 @@ func (e *experiment) startCluster(port int) {
 	e.network.Place(e.cluster)
 	for _, m := range e.cluster.Members {
 		m.ClientURL = strings.Replace(m.ClientURL, ":2379", fmt.Sprint(":", port), 1)
-		m.Flags = []string{fmt.Sprint("--listen-client-urls=http://0.0.0.0:", port)}
+		m.Flags = []string{"--listen-client-urls=" + memberURL(fmt.Sprint("0.0.0.0:", port)), "--bcrypt-cost=4"}
 		m.Env = []string{singleThreadedGo}
 		m.Start()
 	}
@@ -135,6 +138,9 @@ func (e *experiment) startCluster(port int) {
 		e.leader = slices.IndexFunc(e.cluster.Members, isLeader)
 		return e.leader >= 0
 	})
+	if *usePasswords {
+		enableAuth(e.bystander().ClientURL)
+	}
 	e.source = &source{Client: connect(e.bystander().ClientURL)}
 	e.cluster.Cleanup(func() { e.source.Close() })
 	e.source.write()
@@ -178,7 +184,7 @@ func (e *experiment) runFault() string {
 	var load sync.WaitGroup
 	defer load.Wait()
 	defer stop()
-	load.Go(func() { e.source.tick(ctx) })
+	load.Go(func() { e.source.tick(ctx, e.fault.compacts) })
 	// The calls have the same times relative to the fault in every run. They start together, because members batch them, which saves CPU
 	// time.
 	load.Go(func() {

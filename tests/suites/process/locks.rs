@@ -175,3 +175,41 @@ async fn an_observer_sees_each_elected_leader() {
     drop((requests, responses));
     assert!(member.terminate().success());
 }
+
+#[tokio::test]
+async fn a_candidate_whose_key_was_deleted_is_not_elected() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = MemberSpec::new(dir.path()).start();
+    let client = connect(&member.endpoint).await.expect("a connection");
+    let direct = crate::client_failover::client_of(&[&member]);
+    grant_leases(&client, &[-1, 2]).await;
+    let campaign = async |lease| {
+        let request = CampaignRequest {
+            name: "e".into(),
+            lease,
+            ..Default::default()
+        };
+        call::<CampaignResponse>(&client, CAMPAIGN, &request).await
+    };
+    let delete = async |key: &'static str| {
+        direct
+            .delete_range(&pb::DeleteRangeRequest {
+                key: key.into(),
+                ..Default::default()
+            })
+            .await
+            .unwrap()
+    };
+    for is_created_again in [false, true] {
+        campaign(-1).await.unwrap();
+        let (result, _) = tokio::join!(campaign(2), async {
+            wait_for_queue(&client, "e", &["e/-1", "e/2"]).await;
+            delete("e/2").await;
+            if is_created_again {
+                crate::client_failover::put(&direct, "e/2", "").await;
+            }
+            delete("e/-1").await
+        });
+        assert!(format!("{:?}", result.unwrap_err()).contains("election: session is expired"));
+    }
+}

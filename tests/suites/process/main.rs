@@ -6,6 +6,7 @@ mod auth;
 mod auto_join;
 mod backup;
 mod bad_sector;
+mod client_failover;
 mod cold_disk;
 mod diagnostics;
 mod disaster_recovery;

@@ -1,5 +1,8 @@
 //! `etcd gateway` and `etcd grpc-proxy` in front of a member: forwarding, caching, shared watches and reconnection.
 
+mod outages;
+mod watches;
+
 use std::path::Path;
 use std::time::Instant;
 
@@ -65,6 +68,14 @@ fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
+async fn wait_for_watchers(member: &Member, count: f64) {
+    let check = async || match metric(&member.endpoint, "/metrics", "etcd_debugging_mvcc_watcher_total") {
+        found if found == Some(count) => Ok(()),
+        found => Err(format!("the member has {found:?} watchers, not {count}")),
+    };
+    until(check, String::new).await;
+}
+
 #[tokio::test]
 async fn the_gateway_forwards_and_reactivates_endpoints() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -104,11 +115,21 @@ impl WatchStream {
     }
 
     async fn request(&mut self, union: RequestUnion) -> pb::WatchResponse {
+        self.send(union).await;
+        self.next().await
+    }
+
+    async fn progress(&mut self) -> i64 {
+        let response = self.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+        assert_eq!(response.watch_id, -1, "{response:?}");
+        response.header.expect("a header").revision
+    }
+
+    async fn send(&self, union: RequestUnion) {
         let request = pb::WatchRequest {
             request_union: Some(union),
         };
         self.sender.send(Encoded::message(&request)).await.expect("the stream is open");
-        self.next().await
     }
 
     async fn watch(&mut self, key: &'static str, start_revision: i64) -> pb::WatchResponse {
@@ -164,8 +185,7 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
             assert!(created.created && !created.canceled && created.watch_id == id, "{created:?}");
         }
     }
-    let watchers = metric(&member.endpoint, "/metrics", "etcd_debugging_mvcc_watcher_total");
-    assert_eq!(watchers, Some(1.0));
+    wait_for_watchers(&member, 1.0).await;
     let mut past = WatchStream::open(&client);
     past.watch("k", first).await;
     assert_eq!(past.values().await, (0, vec!["1".into(), "2".into(), "3".into()]));
@@ -184,8 +204,7 @@ async fn the_proxy_caches_reads_and_coalesces_watches() {
         assert_eq!(seen, [(0, vec!["4".into()]), (1, vec!["4".into()])]);
     }
     assert_eq!(past.values().await, (0, vec!["4".into()]));
-    let response = past.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-    assert_eq!((response.watch_id, response.header.expect("a header").revision), (-1, first + 3));
+    assert_eq!(past.progress().await, first + 3);
     let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
     let response = streams[0].request(cancel).await;
     assert!(response.canceled && response.watch_id == 1, "{response:?}");

@@ -62,3 +62,29 @@ pub fn metric(endpoint: &str, series: &str) -> Option<u64> {
     let value = body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '))?;
     value.parse::<f64>().ok().map(|value| value as u64)
 }
+
+#[tokio::test]
+async fn a_range_stream_with_only_a_sort_target_has_the_keys_of_a_range() {
+    use crate::client_failover::{client_of, put};
+    let dir = tempfile::tempdir().unwrap();
+    let member = testkit::member::MemberSpec::new(dir.path()).start();
+    let client = client_of(&[&member]);
+    for number in 0..40 {
+        put(&client, &format!("k{:02}", number * 17 % 40), "").await;
+    }
+    for limit in [0, 25] {
+        let sort_target = pb::range_request::SortTarget::Mod.into();
+        let request = pb::RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            sort_target,
+            limit,
+            ..Default::default()
+        };
+        let (mut chunks, mut streamed) = (client.range_stream(&request).await.unwrap(), Vec::new());
+        while let Some(chunk) = chunks.message().await.unwrap() {
+            streamed.extend(chunk.range_response.unwrap().kvs);
+        }
+        assert_eq!(streamed, client.range(&request).await.unwrap().kvs);
+    }
+}

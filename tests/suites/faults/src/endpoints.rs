@@ -13,6 +13,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub struct Endpoints {
     pub urls: Vec<Endpoint>,
     pub tls: Option<Credentials>,
+    /// A client of a gRPC proxy in front of all members.
+    pub proxy: Option<Client>,
 }
 
 /// A client's TLS configuration. New connections use the latest one, so that a test can rotate certificates.

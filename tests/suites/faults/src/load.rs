@@ -26,6 +26,8 @@ const BULK_KEYS: u64 = 2048;
 const BULK_WRITERS_PER_MEMBER: u32 = 48;
 /// The client number of the probe.
 pub const PROBE: u32 = 0;
+/// The client numbers of the workers that use the proxy.
+pub const PROXIED: [u32; 2] = [900, 901];
 const FIRST_BULK_WRITER: u32 = 1000;
 
 #[derive(Clone, Copy, Debug)]
@@ -71,14 +73,14 @@ impl Load {
             round: Arc::default(),
             tasks: JoinSet::new(),
         };
-        for number in 0..=config.workers + config.failover_workers {
-            let uses_failover = number > config.workers;
+        let proxied = if endpoints.proxy.is_some() { &PROXIED[..] } else { &[] };
+        for number in (0..=config.workers + config.failover_workers).chain(proxied.iter().copied()) {
             let worker = Worker {
                 number,
-                clients: if uses_failover {
-                    vec![endpoints.failover_client(CALL_TIMEOUT)]
-                } else {
-                    endpoints.clients(CALL_TIMEOUT)
+                clients: match &endpoints.proxy {
+                    Some(proxy) if proxied.contains(&number) => vec![proxy.with_timeout(Some(CALL_TIMEOUT))],
+                    _ if number > config.workers => vec![endpoints.failover_client(CALL_TIMEOUT)],
+                    _ => endpoints.clients(CALL_TIMEOUT),
                 },
                 recorder: load.recorder.clone(),
                 stop: load.stop.clone(),

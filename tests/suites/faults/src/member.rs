@@ -57,6 +57,7 @@ impl ClusterSpec<'_> {
             .map(|number| Ok(self.url(number, 2379).parse()?))
             .collect::<anyhow::Result<_>>()?;
         Ok(Endpoints {
+            proxy: None,
             urls,
             tls: self.tls.map(|ca| Credentials::new(ca.client(Some("client")))),
         })

@@ -1,4 +1,5 @@
-//! One watcher per member. When its stream ends, a watcher resumes on the next member, after its last event.
+//! One watcher per member. When its stream ends, a watcher resumes on the next member, after its last event. Two
+//! more stay at the proxy, if there is one, so that it has watches to merge.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -38,6 +39,7 @@ struct Watcher {
     clients: Vec<Client>,
     /// The index of the client in use.
     current: usize,
+    has_token: bool,
     follower: WatchChecker,
     /// Set for watchers of all keys, which must agree on the history.
     history: Option<(Arc<History>, Arc<Recorder>)>,
@@ -76,9 +78,15 @@ impl Watchers {
     ) -> Watchers {
         let start = |index: usize| {
             let observed = Arc::<Observed>::default();
+            let proxy = if index < endpoints.urls.len() {
+                None
+            } else {
+                endpoints.proxy.clone()
+            };
             let watcher = Watcher {
-                clients: endpoints.clients(Duration::from_secs(3)),
-                current: index,
+                has_token: proxy.is_some(),
+                current: if proxy.is_some() { 0 } else { index },
+                clients: proxy.map_or_else(|| endpoints.clients(Duration::from_secs(3)), |proxy| vec![proxy]),
                 follower: WatchChecker::new(create_request(index)),
                 history: history.clone(),
                 observed: observed.clone(),
@@ -87,7 +95,9 @@ impl Watchers {
         };
         Watchers {
             first: create_request(0).start_revision,
-            watchers: (0..endpoints.urls.len()).map(start).collect(),
+            watchers: (0..endpoints.urls.len() + 2 * usize::from(endpoints.proxy.is_some()))
+                .map(start)
+                .collect(),
         }
     }
 
@@ -145,6 +155,10 @@ impl Watcher {
 
     /// Reads one stream until it ends. An error is a response that no server may send.
     async fn follow(&mut self) -> anyhow::Result<()> {
+        // A restarted member has forgotten the token, and only a unary call renews it.
+        if self.has_token && self.clients[self.current].status(&pb::StatusRequest {}).await.is_err() {
+            return Ok(());
+        }
         let Ok((requests, mut responses)) = self.clients[self.current].watch().await else {
             return Ok(());
         };

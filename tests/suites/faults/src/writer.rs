@@ -97,7 +97,7 @@ fn parse_endpoints(mut arguments: impl Iterator<Item = String>) -> anyhow::Resul
     let file = |name: &str| files.get(name).with_context(|| format!("{name} is missing"));
     let config = tls_from_files(file("--cacert")?, file("--cert")?, file("--key")?)?;
     let tls = Some(Credentials::new(config));
-    Ok(Endpoints { urls, tls })
+    Ok(Endpoints { urls, tls, proxy: None })
 }
 
 #[derive(Clone, Copy)]

@@ -1,7 +1,7 @@
 //! The endurance mode: one cluster of the shipped binaries runs through overlapping faults and procedures, in windows.
 //!
 //! - Plan: `options` and `schedule`.
-//! - Environment: `site`, `host`, `pki` and `tools`.
+//! - Environment: `site`, `host`, `pki`, `proxy` and `tools`.
 //! - Steps: `faults`, `data_loss`, `procedures` and `membership`. They and `log` write the `journal`.
 //! - Checks: `window` for safety, `liveness`, `restraint` and `resources`.
 //! - Results: `progress`.
@@ -17,6 +17,7 @@ mod options;
 mod pki;
 mod procedures;
 mod progress;
+mod proxy;
 mod resources;
 mod restraint;
 mod schedule;

@@ -26,6 +26,10 @@ impl Port {
 
 /// The common name of the load's certificate. That user may use all keys, and nothing else.
 pub const APPLICATION: &str = "application";
+/// For the clients of the proxy, which cannot pass on a certificate.
+pub const PASSWORD: &str = "secret";
+/// The certificate of the proxy has no common name.
+pub const PROXY: &str = "nameless";
 pub const ROOT: &str = "root";
 
 pub struct Pki {
@@ -120,6 +124,7 @@ impl Pki {
         if port == Port::Client {
             self.issue(port, APPLICATION, &[])?;
             self.issue(port, ROOT, &[])?;
+            self.issue(port, PROXY, &["proxy.example"])?;
             self.reload_clients()?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use super::data_loss::Endangered;
 use super::host::{Release, backup_url, initial_cluster, member_spec, peer_url};
 use super::journal::{Effect, Span, Time};
 use super::membership::change_members;
-use super::pki::{APPLICATION, Port};
+use super::pki::{APPLICATION, PASSWORD, Port};
 use super::schedule::{Kind, Step};
 use super::site::{OpenSpan, Part, Site, endpoints, lock};
 use super::tools::unless_done;
@@ -75,7 +75,7 @@ pub fn enable_rbac(site: &Site) -> anyhow::Result<()> {
         String::from("role add everything"),
         // The key is the empty word between the two spaces.
         String::from("role grant-permission everything readwrite  --from-key"),
-        format!("user add {APPLICATION} --no-password"),
+        format!("user add {APPLICATION}:{PASSWORD}"),
         format!("user grant-role {APPLICATION} everything"),
         String::from("auth enable"),
     ];

@@ -351,5 +351,6 @@ pub fn endpoints(hosts: u8, credentials: &Credentials) -> Endpoints {
     Endpoints {
         urls: (1..=hosts).map(|host| client_url(host).parse().expect("a valid URL")).collect(),
         tls: Some(credentials.clone()),
+        proxy: None,
     }
 }

@@ -19,6 +19,7 @@ use super::journal::Time;
 use super::liveness::{self, Pause};
 use super::procedures::{self, compact, rehearse_restore};
 use super::progress::Progress;
+use super::proxy::Proxy;
 use super::schedule::{Aim, Kind, Step};
 use super::site::Site;
 use crate::history::{History, has_leases};
@@ -40,6 +41,7 @@ pub struct Window {
     recorder: Arc<Recorder>,
     history: Arc<History>,
     watchers: Watchers,
+    proxy: Proxy,
     calls: Vec<Call>,
     /// When the recorder's clock started.
     started_at: Time,
@@ -57,13 +59,15 @@ impl Window {
         );
         let keys = keys.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         let history = Arc::new(History::starting_at(progress.revision, &keys));
+        let proxy = Proxy::start(site)?;
         let mut recorder = Recorder::new(40, false);
         // Otherwise the probe would find a cluster live that can commit only small writes.
         recorder.probe_bytes = 2 * SMALL_PACKET_BYTES;
         let recorder = Arc::new(recorder);
         Ok(Window {
             started_at: site.now(),
-            watchers: Watchers::for_all_keys(&site.application_endpoints(), &recorder, &history),
+            watchers: Watchers::for_all_keys(&proxy.endpoints(site), &recorder, &history),
+            proxy,
             recorder,
             history,
             calls: Vec::new(),
@@ -73,7 +77,7 @@ impl Window {
 
     /// Runs the steps under load, and `beside` in one more thread. Returns when all have ended, and members have healed.
     pub fn run(&mut self, site: &Site, seed: u64, steps: &[Step], beside: impl FnOnce() -> anyhow::Result<()> + Send) {
-        let endpoints = site.application_endpoints();
+        let endpoints = self.proxy.endpoints(site);
         let config = LoadConfig {
             workers: 6,
             failover_workers: 2,
@@ -135,7 +139,7 @@ impl Window {
     }
 
     /// Checks the history, every member's keys and the backup. Then deletes the recorded keys, and compacts.
-    pub fn check_safety(self, site: &Site, progress: &mut Progress) -> anyhow::Result<()> {
+    pub fn check_safety(mut self, site: &Site, progress: &mut Progress) -> anyhow::Result<()> {
         let reader = site
             .control(*site.roster().first().context("no member")?)
             .with_timeout(Some(READ_TIMEOUT));
@@ -147,9 +151,11 @@ impl Window {
             let read = site.block_on(self.recorder.read_all(&reader, FINAL_READER));
             read.map_err(|status| anyhow!("{}", status.message))
         })?;
+        let operations = self.recorder.operations();
+        self.proxy.check(&operations)?;
         site.block_on(self.watchers.wait_for_revision(revision, READ_TIMEOUT))?;
         self.recorder.check_responses()?;
-        check_operations(&self.recorder.operations(), found, &self.history)?;
+        check_operations(&operations, found, &self.history)?;
 
         site.retry("all members to apply the last write", || {
             let (applied, _) = settle(site)?;

@@ -1,0 +1,208 @@
+//! The client library when its member is frozen, a learner or without a quorum.
+//!
+//! Most tests give it two unrelated single members, so that the data shows which one has served a call.
+
+use std::path::Path;
+use std::time::Duration;
+
+use api::Error;
+use api::pb::etcdserverpb as pb;
+use client::internal::LeaseKeeper;
+use client::{Client, Watch};
+use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
+use testkit::member::{Member, Signal};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until};
+
+use crate::peer_identity::add_request;
+
+pub fn client_of(members: &[&Member]) -> Client {
+    Client::new(client::Options {
+        endpoints: members.iter().map(|member| member.endpoint.parse().unwrap()).collect(),
+        request_timeout: Some(WAIT_TIMEOUT),
+        ..Default::default()
+    })
+}
+
+pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_TIMEOUT, future)
+        .await
+        .expect("a result before the timeout")
+}
+
+/// Returns the new revision.
+pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
+    let request = pb::PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        ..Default::default()
+    };
+    client.put(&request).await.unwrap().header.unwrap().revision
+}
+
+pub async fn compact(client: &Client, revision: i64) {
+    client.compact(&pb::CompactionRequest { revision, physical: true }).await.unwrap();
+}
+
+fn read(key: &'static str) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    }
+}
+
+pub async fn responder(client: &Client) -> bytes::Bytes {
+    client.range(&read("name")).await.unwrap().kvs.remove(0).value
+}
+
+/// The key `name` is `first` or `second`, at revision 2.
+pub async fn two_members(dir: &Path) -> [Member; 2] {
+    let members = [0, 1].map(|index| named_spec(dir, index).start());
+    for (member, name) in members.iter().zip(["first", "second"]) {
+        put(&client_of(&[member]), "name", name).await;
+    }
+    members
+}
+
+fn watch(client: &Client, key: &'static str) -> Watch {
+    Watch::new(
+        client,
+        pb::WatchCreateRequest {
+            key: key.into(),
+            start_revision: 2,
+            ..Default::default()
+        },
+    )
+}
+
+async fn next_value(watch: &mut Watch) -> bytes::Bytes {
+    let response = in_time(watch.next()).await.unwrap();
+    assert!(!response.canceled, "{response:?}");
+    response.events[0].kv.clone().unwrap().value
+}
+
+#[tokio::test]
+async fn reads_and_watches_leave_a_frozen_member_and_a_write_waits_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = two_members(dir.path()).await;
+    let client = client_at_first(&first, &second).await;
+    let mut watch = watch(&client, "name");
+    assert_eq!(next_value(&mut watch).await, "first");
+    first.signal(Signal::STOP);
+    let others = async {
+        assert_eq!(responder(&client).await, "second");
+        put(&client, "name", "later").await;
+        assert_eq!(next_value(&mut watch).await, "later");
+        first.signal(Signal::CONT);
+    };
+    tokio::join!(put(&client, "once", ""), others);
+    assert_eq!(client_of(&[&second]).range(&read("once")).await.unwrap().count, 0);
+}
+
+/// On a busy machine, the second endpoint could otherwise connect sooner.
+async fn client_at_first(first: &Member, second: &Member) -> Client {
+    let client = client_of(&[first, second]);
+    second.signal(Signal::STOP);
+    client.connect().await.unwrap();
+    second.signal(Signal::CONT);
+    client
+}
+
+#[tokio::test]
+async fn a_watch_that_cannot_resume_elsewhere_waits_for_its_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = two_members(dir.path()).await;
+    let (client, direct) = (client_at_first(&first, &second).await, client_of(&[&second]));
+    put(&direct, "other", "").await;
+    compact(&direct, put(&direct, "other", "").await).await;
+    let mut watch = watch(&client, "name");
+    assert_eq!(next_value(&mut watch).await, "first");
+    first.signal(Signal::STOP);
+    assert_eq!(responder(&client).await, "second");
+    assert!(tokio::time::timeout(Duration::from_secs(1), watch.next()).await.is_err());
+    first.signal(Signal::CONT);
+    put(&client_of(&[&first]), "name", "thawed").await;
+    assert_eq!(next_value(&mut watch).await, "thawed");
+    put(&direct, "name", "moved").await;
+    assert_eq!(next_value(&mut watch).await, "moved");
+}
+
+#[tokio::test]
+async fn a_member_without_a_quorum_is_left_only_for_one_that_has_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);
+    cluster.put(0, "name", "first").await;
+    let (first, second) = (cluster.members[0].as_ref().unwrap(), named_spec(dir.path(), 3).start());
+    put(&client_of(&[&second]), "name", "second").await;
+    let client = client_at_first(first, &second).await;
+    second.signal(Signal::STOP);
+    (1..3).for_each(|index| cluster.freeze(index));
+    until(
+        async || ensure(cluster.status(0).await.leader == 0, "it has a leader"),
+        || cluster.log(0),
+    )
+    .await;
+    let stale = pb::RangeRequest {
+        serializable: true,
+        ..read("name")
+    };
+    for client in [&client, &client_of(&[&second, first])] {
+        assert_eq!(client.range(&stale).await.unwrap().kvs[0].value, "first");
+    }
+    second.signal(Signal::CONT);
+    let has_left = async || ensure(client.range(&stale).await.unwrap().kvs[0].value == "second", "it stays");
+    until(has_left, String::new).await;
+}
+
+#[tokio::test]
+async fn every_kind_of_call_leaves_a_learner() {
+    let dir = tempfile::tempdir().unwrap();
+    let (voter_spec, mut spec) = (named_spec(dir.path(), 0), named_spec(dir.path(), 1));
+    let voter = voter_spec.start();
+    let direct = client_of(&[&voter]);
+    put(&direct, "name", "value").await;
+    direct.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    direct.member_add(&add_request(spec.peer_port, true)).await.unwrap();
+    let initial = format!(
+        "default=http://127.0.0.1:{},m1=http://127.0.0.1:{}",
+        voter_spec.peer_port, spec.peer_port
+    );
+    let flags = flags(1, &spec, "http", &initial, "existing");
+    configure(&mut spec, dir.path(), 1, &flags, ConfigStyle::Equals);
+    let learner = spec.start();
+
+    let only_learner = client_of(&[&learner]);
+    assert!(
+        only_learner
+            .health_check(&Default::default())
+            .await
+            .unwrap_err()
+            .is(Error::NotSupportedForLearner)
+    );
+    assert!(
+        in_time(watch(&only_learner, "name").next())
+            .await
+            .unwrap_err()
+            .is(Error::NotSupportedForLearner)
+    );
+    let stale = pb::RangeRequest {
+        serializable: true,
+        ..read("name")
+    };
+    assert_eq!(only_learner.range(&stale).await.unwrap().count, 1);
+
+    let client = || client_at_first(&learner, &voter);
+    put(&client().await, "other", "").await;
+    assert_eq!(next_value(&mut watch(&client().await, "name")).await, "value");
+    assert!(
+        client()
+            .await
+            .range_stream(&read("name"))
+            .await
+            .unwrap()
+            .message()
+            .await
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(in_time(LeaseKeeper::new(&client().await).renew(7)).await.unwrap().0.ttl, 600);
+}

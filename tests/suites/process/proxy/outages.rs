@@ -1,0 +1,100 @@
+//! What the proxies hide when members fail.
+
+use api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
+use testkit::member::Signal;
+
+use super::*;
+use crate::client_failover::{client_of, compact, in_time, put, responder, two_members};
+
+#[tokio::test]
+async fn the_gateway_tries_inactive_members_before_it_refuses() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let gateway = proxy_spec(dir.path(), &member, "gateway", &["--retry-delay=1h"]).start();
+    member.kill();
+    assert!(!testkit::requests::is_healthy(&gateway.endpoint));
+    let _member = spec.start();
+    put(&client_of(&[&gateway]), "k", "v").await;
+}
+
+#[tokio::test]
+async fn an_outage_ends_no_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &[]).start();
+    let (client, connection) = (client_of(&[&proxy]), connect(&proxy.endpoint).await.unwrap());
+    let (mut quiet, mut late) = (WatchStream::open(&connection), WatchStream::open(&connection));
+    quiet.watch("e/1", 0).await;
+    put(&client, "e/1", "before").await;
+    quiet.next().await;
+    put(&client, "other", "").await;
+    compact(&client, put(&client, "other", "").await).await;
+    quiet.progress().await;
+    let request = Encoded::message(&LeaderRequest { name: "e".into() });
+    let mut leaders = client
+        .server_stream::<LeaderResponse>("/v3electionpb.Election/Observe", request)
+        .await
+        .unwrap();
+    let mut next_leader = async || in_time(leaders.message()).await.unwrap().unwrap().kv.unwrap().value;
+    assert_eq!(next_leader().await, "before");
+    client.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    let (renewals, mut renewed) = client.lease_keep_alive().await.unwrap();
+    let mut renew = async || {
+        renewals.send(&pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+        assert_eq!(in_time(renewed.message()).await.unwrap().unwrap().ttl, 600);
+    };
+    renew().await;
+
+    member.kill();
+    let restart = async {
+        wait_for_log(&proxy, "no endpoint is reachable", 1).await;
+        spec.spawn()
+    };
+    let (created, (), member) = tokio::join!(late.watch("e/1", 0), renew(), restart);
+    assert!(!created.canceled, "{created:?}");
+    // The second one is the observer's.
+    wait_for_watchers(&member, 2.0).await;
+    put(&client, "e/1", "after").await;
+    for stream in [&mut quiet, &mut late] {
+        assert_eq!(stream.values().await, (0, vec!["after".into()]));
+    }
+    assert_eq!(next_leader().await, "after");
+}
+
+#[tokio::test]
+async fn a_token_that_a_restart_has_lost_makes_the_client_reopen_its_watches() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]);
+    let member = spec.start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &[]).start();
+    let connection = connect(&proxy.endpoint).await.unwrap();
+    enable_auth(&connection).await;
+    let mut metadata = Metadata::new();
+    metadata.push("token", login(&connection).await);
+    let mut stream = WatchStream::open_as(&connection, &metadata);
+    stream.watch("k", 0).await;
+    assert!(member.terminate().success());
+    let _member = spec.start();
+    assert_eq!(in_time(stream.receiver.message()).await.unwrap_err().code, http2::Code::UNAVAILABLE);
+}
+
+#[tokio::test]
+async fn proxies_spread_and_an_idle_one_leaves_a_frozen_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = two_members(dir.path()).await;
+    let spec = proxy_spec(dir.path(), &first, "grpc-proxy", &[&format!("--endpoints={}", second.endpoint)]);
+    let at_second = async || {
+        let proxy = spec.start();
+        ensure(
+            responder(&client_of(&[&proxy])).await == "second",
+            "every proxy uses the first member",
+        )
+        .map(|()| proxy)
+    };
+    let proxy = until(at_second, String::new).await;
+    second.signal(Signal::STOP);
+    wait_for_log(&proxy, "left an endpoint that does not serve", 1).await;
+    put(&client_of(&[&proxy]), "k", "v").await;
+}
