@@ -6,11 +6,11 @@
 use backup::state::{Bookmark, State};
 use backup::{History, HistoryName, Target};
 use member::internal::assessment::{Assessment, Plan};
-use member::internal::succession::Files;
 use world::DynDisk;
 
 use super::Options;
 use super::choice::Choice;
+use super::survivor::was_forced;
 use crate::backup::{Catalog, end, summary};
 use crate::print::shell_word;
 use crate::restore::Until;
@@ -185,15 +185,6 @@ impl Histories {
         (is_restored || ours.iter().any(|found| was_forced(disk, found)))
             .then_some("this cluster was restored or forced, and the backup may be from before that")
     }
-}
-
-/// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.
-fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
-    let Ok(Some(lineage)) = Files::new(disk, &found.overview.config.member_dir()).lineage() else {
-        return false;
-    };
-    let members = &found.overview.members.members;
-    lineage.predecessors.iter().any(|it| members.contains_key(&it.member))
 }
 
 /// The index at which `history` left this cluster's, unless it is one of those.

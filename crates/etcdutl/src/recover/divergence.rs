@@ -1,7 +1,7 @@
 //! Whether data directories with one cluster ID hold one history. Members that restart on empty disks begin a second
 //! one under the same IDs, and starting them all would let the empty one win.
 
-use member::internal::assessment::{Assessment, Run};
+use member::internal::assessment::{Assessment, Plan, Run};
 use world::DynDisk;
 
 use super::choice::Choice;
@@ -67,12 +67,33 @@ pub fn find(disk: &DynDisk, found: &[&Assessment], choice: &Choice) -> Option<St
     })
 }
 
+/// The directory `first`, followed by those that continue it further than they reach alone, and their plan.
+pub fn history_of<'a>(
+    disk: &DynDisk,
+    first: &'a Assessment,
+    all: &[&'a Assessment],
+) -> Option<(Vec<&'a Assessment>, Plan)> {
+    let (mut found, mut plan) = (vec![first], Plan::select(&[first])?);
+    for other in all {
+        let (together, alone) = ([&found[..], &[other]].concat(), Plan::select(&[other]).map(|plan| plan.last));
+        if let Some(further) = Plan::select(&together).filter(|it| it.last > plan.last && Some(it.last) > alone)
+            && find(disk, &together, &Choice::new(further.clone(), &together)).is_none()
+        {
+            (found, plan) = (together, further);
+        }
+    }
+    Some((found, plan))
+}
+
 /// An index at which Raft does not allow these two runs to differ, but they do.
 fn conflict(first: &Run, second: &Run) -> Option<u64> {
     (first.start.max(second.start) + 1..=first.last().index.min(second.last().index)).find(|index| {
         let differs = first.digest(*index).zip(second.digest(*index)).filter(|(one, other)| one != other);
-        // A term has one leader, and a later leader has every committed entry.
-        differs
-            .is_some_and(|(one, other)| one.term == other.term || (*index <= first.committed && other.term > one.term))
+        // A term has one leader, and a leader has every entry that was committed before its term. An entry may have
+        // been committed as late as in the last term of its run.
+        differs.is_some_and(|(one, other)| {
+            let must_agree = *index <= second.committed || other.term >= first.last().term;
+            one.term == other.term || (*index <= first.committed && must_agree)
+        })
     })
 }

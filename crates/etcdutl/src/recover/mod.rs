@@ -106,7 +106,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
     if let Some(reason) = choice.as_ref().and_then(|choice| divergence::find(disk, &ours, choice)) {
-        return Err(refusals::divergent(&reason, &ours, request, options, &report));
+        return Err(refusals::divergent(disk, &reason, &ours, request, options, &report));
     }
     let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
     let ignored = if foreign.is_empty() { "" } else { IGNORED };
@@ -188,7 +188,8 @@ fn output_dir(disk: &DynDisk, request: &Recover) -> Result<PathBuf, Failure> {
             "data-dir {:?} not empty or could not be read",
             output.display().to_string()
         ))
-        .advise("It may be the result of an earlier recovery: use it, remove it, or give another --output-dir"));
+        .advise("An earlier recovery may have left it, outdated or incomplete. Unless a member has run on it, move it aside, \
+             and repeat this command"));
     }
     Ok(output)
 }

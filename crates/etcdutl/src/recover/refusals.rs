@@ -8,7 +8,8 @@ use member::internal::assessment::{Assessment, Plan, accept_command};
 use world::DynDisk;
 
 use super::choice::Choice;
-use super::{DEFAULT_BUMP, Options, Recover, display_name};
+use super::survivor::was_forced;
+use super::{DEFAULT_BUMP, Options, Recover, display_name, divergence};
 use crate::Failure;
 use crate::print::shell_word;
 
@@ -89,14 +90,31 @@ pub fn later_cluster(
     ))
 }
 
-pub fn divergent(reason: &str, ours: &[&Assessment], request: &Recover, options: &Options, report: &str) -> Failure {
-    let mut plans: Vec<Plan> = ours.iter().filter_map(|found| Plan::select(&[found])).collect();
-    plans.sort_by_key(|plan| Reverse(plan.last.index));
+pub fn divergent(
+    disk: &DynDisk,
+    reason: &str,
+    ours: &[&Assessment],
+    request: &Recover,
+    options: &Options,
+    report: &str,
+) -> Failure {
+    let mut histories: Vec<_> = ours.iter().filter_map(|found| divergence::history_of(disk, found, ours)).collect();
+    histories.sort_by_key(|(_, plan)| Reverse(plan.last.index));
+    let commands = histories.iter().map(|(found, _)| {
+        let configs: Vec<&Config> = found.iter().map(|found| &found.overview.config).collect();
+        only(configs[0], &configs[1..], request, options)
+    });
+    let cause = match ours.iter().find(|found| was_forced(disk, found)) {
+        Some(forced) => format!(
+            "{} was once started with --force-new-cluster. If the others are from before that, only it has the later writes",
+            forced.overview.config.data_dir.display()
+        ),
+        None => "Members were probably restarted on empty or rolled back disks".to_owned(),
+    };
     Failure::new(format!("the directories hold different histories: {reason}")).advise(format!(
-        "{report}Members were probably restarted on empty or rolled back disks. Do not start them together. Copy every \
-         directory, then recover from the one whose revision shows the data that you want. They are sorted by Raft index, \
-         the highest first:{}",
-        plans.iter().map(|plan| only(&plan.owner, &[], request, options)).collect::<String>()
+        "{report}{cause}. Do not start them together. Copy every directory, then recover from the one whose revision \
+         shows the data that you want. They are sorted by Raft index, the highest first:{}",
+        commands.collect::<String>()
     ))
 }
 

@@ -126,6 +126,10 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
         )
     };
     let mut text: String = found.iter().filter(|found| !found.overview.log.exists).map(warn).collect();
+    if found.iter().all(|found| !found.overview.log.exists) {
+        text += "Warning: only a database is used. Members that were added after it was saved may not stop for this one: keep \
+                 them down.\n";
+    }
     if plan.base.is_unconfirmed {
         text += &format!(
             "Warning: {} is older than its WAL, and no checksum confirms it. Do not use this result if that file may be \

@@ -33,7 +33,8 @@ impl Offer<'_> {
     pub fn refusal(&self, backup: &Comparison, report: &str) -> Failure {
         if let Verdict::Ahead { url, summary } = &backup.verdict {
             return Failure::new(IS_AHEAD).advise(format!(
-                "{report}The backup reaches {summary}. Possible data loss: any write after that.\n{}",
+                "{report}The backup reaches {summary}. Possible data loss: any write after that. If clients have used \
+                 these directories since, they have other writes: add --ignore-backup to keep those.\n{}",
                 self.steps(url)
             ));
         }

@@ -58,13 +58,14 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
         return commands;
     }
     if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
-        commands.push(format!("mv {old} {}", shell_path(&unused_path(with_suffix(data_dir, ".lost")))));
+        commands.push(format!("mv -T {old} {}", shell_path(&unused_path(with_suffix(data_dir, ".lost")))));
         commands.push(format!("mv {new} {old}"));
         return commands;
     }
+    let first_move = commands.len();
     if member.exists() {
         commands.push(format!(
-            "mv {} {}",
+            "mv -T {} {}",
             shell_path(&member),
             shell_path(&unused_path(data_dir.join("member.lost")))
         ));
@@ -85,6 +86,9 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
         commands.push(format!("rm -r {}", shell_path(&default_wal)));
         commands.extend(link.map(|link| format!("ln -s {} {}", shell_path(&link), shell_path(&default_wal))));
     }
+    // As one command, a second run stops at its first step, before it can overwrite the original WAL.
+    let moves = commands.split_off(first_move).join(" && ");
+    commands.push(moves);
     commands
 }
 

@@ -89,6 +89,11 @@ fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, stat
     (log.last.term > 1 || !log.has_end) && lineage.predecessors.iter().any(is_predecessor)
 }
 
+/// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.
+pub fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
+    matches!(Files::new(disk, &found.overview.config.member_dir()).lineage(), Ok(Some(lineage)) if lineage.is_forced())
+}
+
 pub fn failure(error: OpenError) -> Failure {
     match error {
         OpenError::Disk { path, error } => Failure::new(compat::errno::at_path("access", &path, &error)),

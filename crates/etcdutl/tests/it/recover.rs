@@ -503,6 +503,9 @@ fn the_printed_commands_run_with_a_separate_wal_and_odd_names() {
         std::process::Command::new("sh").args(["-ec", &script]).status().unwrap().success(),
         "{script}"
     );
+    let before = content(cluster.temp.path());
+    std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+    assert!(content(cluster.temp.path()) == before, "a second run has changed files");
     assert_refused(
         recover_with_options(&cluster, &data, &[], &options),
         &["nothing is lost: 1 of 1 voters"],

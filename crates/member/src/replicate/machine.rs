@@ -24,6 +24,7 @@ use super::retention::Retention;
 use super::retry::Attempts;
 use super::start::{Intervals, check, initial_storage};
 use super::storage::LogStorage;
+use super::strangers::Strangers;
 use super::unproven::Unproven;
 use super::wal_writes::WalWrites;
 use super::{Effect, Effects, Input, Proposal, Refusal, ReplicationStatus, Start, StartError};
@@ -85,6 +86,7 @@ pub struct Replicator {
     pub(super) backfill: Option<Backfill>,
     pub(super) catch_up: CatchUp,
     pub(super) unproven: Unproven,
+    pub(super) strangers: Strangers,
     pub(super) ticks: u64,
     pub(super) intervals: Intervals,
     pub(super) ids: Arc<RequestIds>,
@@ -153,6 +155,7 @@ impl Replicator {
             backfill: None,
             catch_up: CatchUp::disabled(start.logger),
             unproven: Unproven::default(),
+            strangers: Strangers::default(),
             ticks: 0,
             intervals,
             ids: start.ids,

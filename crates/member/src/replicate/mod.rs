@@ -24,6 +24,7 @@ mod retry;
 mod start;
 mod status;
 mod storage;
+mod strangers;
 mod unproven;
 mod wal_reader;
 pub(crate) mod wal_surveyor;

@@ -31,7 +31,7 @@ impl Replicator {
         if [LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD].contains(&from) {
             return self.bad_message(from, MALFORMED, effects);
         }
-        if self.removed_at_startup.contains(&from) {
+        if self.removed_at_startup.contains(&from) || self.ignores_stranger(from) {
             return;
         }
         let kind = message.r#type.and_then(|kind| MessageType::try_from(kind).ok());

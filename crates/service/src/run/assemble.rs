@@ -72,7 +72,10 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let succession = Succession::start(succession_files(&disk, config), opened.cluster_id, opened.member_id, term)?;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
-    let (node, machines) = build_node(opened, config, clock, peers, &queues)?;
+    let (node, mut machines) = build_node(opened, config, clock, peers, &queues)?;
+    if succession.lineage.as_ref().is_some_and(|lineage| lineage.is_forced()) {
+        machines.replicator.distrust_strangers();
+    }
     node.metrics().unclean_start.set(i64::from(is_unclean));
     node.record_event(recorder::EventKind::Started, if is_unclean { "unclean-stop" } else { "" });
     report::register(node.metrics(), &node, &config.feature_gates);

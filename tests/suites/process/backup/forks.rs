@@ -142,6 +142,9 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
         member
     };
     let member = write(&fixture.spec, 0).await;
+    // A forced start is recorded only if it abandons a member.
+    let learner = crate::peer_identity::add_request(testkit::ports::free_port(), true);
+    crate::client_failover::client_of(&[&member]).member_add(&learner).await.unwrap();
     back_up(&member).await;
     assert!(member.terminate().success());
     copy(&fixture.spec.data, &early);

@@ -161,3 +161,20 @@ fn a_damaged_database_without_later_keys_loses_to_an_intact_one() {
         &["Possible data loss", "up to index 4 were committed"],
     );
 }
+
+#[test]
+fn each_of_several_histories_is_offered_with_the_wal_that_continues_it() {
+    let cluster = Cluster::new(5, "a");
+    cluster.put(0, 2);
+    cluster.put(1, 7);
+    cluster.append(2, &[(EntryType::EntryNormal, Bytes::new())]);
+    fs::remove_file(cluster.database(1)).unwrap();
+    let [first, second, third] = [0, 1, 2].map(|member| cluster.dir(member).display().to_string());
+    let commands = [
+        format!("--data-dir={first} --compare={second} --output"),
+        format!("--data-dir={third} --output"),
+    ];
+    assert_refused(cluster.recover(&[0, 1, 2]), &[&commands[0], &commands[1]]);
+    cluster.recover(&[0, 1]).unwrap();
+    assert_eq!(cluster.recovered_keys(), 7);
+}

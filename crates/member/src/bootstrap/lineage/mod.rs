@@ -89,6 +89,11 @@ impl Lineage {
         }
     }
 
+    /// Whether it has kept the IDs that it had in a predecessor.
+    pub fn is_forced(&self) -> bool {
+        self.predecessors.iter().any(|it| it.member == self.member)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("it has only numbers and strings")
     }

@@ -13,6 +13,7 @@ mod failover;
 mod fitness;
 mod lagging;
 mod overload;
+mod strangers;
 
 struct TestCluster {
     members: Vec<Replicator>,

@@ -153,7 +153,7 @@ pub struct Incarnation {
     pub number: u64,
     pub member: MemberId,
     pub parts: Opened,
-    replicator: Replicator,
+    pub(super) replicator: Replicator,
     config: Config,
     disk: DynDisk,
     injected: Option<InjectedBug>,
