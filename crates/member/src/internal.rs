@@ -38,3 +38,7 @@ pub mod shadow {
 pub mod succession {
     pub use crate::succession::*;
 }
+
+pub mod replay {
+    pub use crate::maintenance::replay::*;
+}

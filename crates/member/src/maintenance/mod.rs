@@ -6,4 +6,5 @@ pub mod compaction;
 pub mod corruption;
 pub mod defrag;
 pub(crate) mod recheck;
+pub(crate) mod replay;
 pub mod scrub;

@@ -93,6 +93,11 @@ impl Node {
         self.compactions.receiver_count() > 0
     }
 
+    /// The number of unfinished compactions. They hurry for as long as the result exists.
+    pub(crate) fn await_compactions(&self) -> tokio::sync::watch::Receiver<usize> {
+        self.compactions.subscribe()
+    }
+
     pub(crate) fn is_compacting(&self) -> bool {
         *self.compactions.borrow() > 0
     }
