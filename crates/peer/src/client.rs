@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -83,6 +84,7 @@ pub(crate) struct HttpClient {
     shared: Arc<Shared>,
     timeouts: Timeouts,
     pool: Option<(PeerUrl, Pool<Body>)>,
+    has_dialed: Arc<AtomicBool>,
 }
 
 impl HttpClient {
@@ -91,12 +93,18 @@ impl HttpClient {
             shared,
             timeouts,
             pool: None,
+            has_dialed: Arc::default(),
         }
     }
 
     /// Sends a request and reads the entire response.
     pub async fn send(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(StatusCode, Bytes), Unanswered> {
         self.exchange(url, request).await.map(|(head, body)| (head.status, body))
+    }
+
+    /// Whether the last request has opened a connection.
+    pub fn has_dialed(&self) -> bool {
+        self.has_dialed.load(Ordering::Relaxed)
     }
 
     /// Closes the connection, so that the next request opens a new one.
@@ -106,10 +114,13 @@ impl HttpClient {
 
     /// As [`HttpClient::send`], with the response's headers.
     pub async fn exchange(&mut self, url: &PeerUrl, request: Request<Body>) -> Result<(Parts, Bytes), Unanswered> {
+        self.has_dialed.store(false, Ordering::Relaxed);
         self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {
             let (connector, to, timeouts) = (self.shared.connector.clone(), url.clone(), self.timeouts);
+            let has_dialed = self.has_dialed.clone();
             let connect = move || {
+                has_dialed.store(true, Ordering::Relaxed);
                 let (connector, to) = (connector.clone(), to.clone());
                 async move { dial(&*connector, &to, timeouts).await }
             };

@@ -78,13 +78,22 @@ pub(crate) async fn run(
 }
 
 impl Prober {
-    async fn probe(&mut self) {
-        let (shared, peer, url, started) = (&self.shared, self.peer, self.urls.pick(), Instant::now());
+    async fn timed_request(&mut self) -> (io::Result<(StatusCode, Bytes)>, Duration) {
+        let (url, started) = (self.urls.pick(), Instant::now());
         let response = match client::request(&url, Method::GET, PATH).body(Body::Full(None)) {
             Ok(request) => self.http_client.send(&url, request).await.map_err(io::Error::other),
             Err(error) => Err(io::Error::other(error)),
         };
-        let round_trip = started.elapsed();
+        (response, started.elapsed())
+    }
+
+    async fn probe(&mut self) {
+        let (mut response, mut round_trip) = self.timed_request().await;
+        // A starting peer accepts connections before it serves them, so that request may have timed its startup.
+        if response.is_ok() && self.http_client.has_dialed() {
+            (response, round_trip) = self.timed_request().await;
+        }
+        let (shared, peer) = (&self.shared, self.peer);
         let problem = match response {
             Ok((StatusCode::OK, body)) => {
                 shared.metrics.round_trip(peer, round_trip);

@@ -518,3 +518,26 @@ fn stopped_transport_has_no_peers() {
         assert_eq!(members[1].transport.peers(), [members[0].id]);
     });
 }
+
+#[test]
+fn the_first_request_of_a_connection_is_no_sample_of_the_round_trip() {
+    run(async {
+        let (member, listener) = (Member::start(1).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        member
+            .transport
+            .add_peer(MemberId(2), &[format!("http://{}", listener.local_addr().unwrap())])
+            .unwrap();
+        let mut request = [0; 4096];
+        let mut prober = loop {
+            let mut connection = listener.accept().await.unwrap().0;
+            let len = connection.read(&mut request).await.unwrap_or(0);
+            if request[..len].starts_with(b"GET /raft/probing") {
+                break connection;
+            }
+        };
+        prober.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        // The next request, or the end after a timeout, shows that the prober is done with the first.
+        let _ = prober.read(&mut request).await;
+        assert_eq!(member.recorder.probes.load(std::sync::atomic::Ordering::SeqCst), 0);
+    });
+}
