@@ -392,9 +392,9 @@ impl Client {
         let remaining = deadline
             .filter(|_| !self.no_response_timeout)
             .map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let metadata = self.metadata();
-        let call = link.connection.unary(path, &metadata, remaining, request.clone());
-        let response = self.await_response(&link, path, may_move, call).await;
+        let (connection, metadata, request) = (link.connection.clone(), self.metadata(), request.clone());
+        let call = async move { connection.unary(path, &metadata, remaining, request).await };
+        let response = self.await_unary(&link, path, may_move, remaining, call).await;
         response.map_err(|error| Failure {
             status: status(error.status),
             link: Some(link),
@@ -418,8 +418,15 @@ impl Client {
             return Err(error);
         }
         let link = self.inner.connections.get(None).await?;
-        let (send, receive) = link.connection.stream(path, &self.metadata(), None).map_err(status)?;
-        Ok(stream(send, receive, link, self.inner.needs_login.clone()))
+        let is_long_lived = self.has_movable_streams && path != path::LEASE_KEEP_ALIVE;
+        let carrier = if is_long_lived {
+            Some(link.carrier(&self.connections().dialer).await?)
+        } else {
+            None
+        };
+        let connection = carrier.as_deref().unwrap_or(&link.connection);
+        let (send, receive) = connection.stream(path, &self.metadata(), None).map_err(status)?;
+        Ok(stream(send, receive, link, carrier, self.inner.needs_login.clone()))
     }
 
     /// Whether to log in again after this many consecutive token rejections on a stream.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{Connector, Endpoint, Options};
 use dialer::Dialer;
-pub(crate) use link::Link;
+pub(crate) use link::{Carrier, Link, Probe};
 use monitor::Tolerance;
 
 /// The delay after a round in which no endpoint was reachable. It doubles up to `MAX_BACKOFF`.

@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::{Code, Error, Status};
+use bytes::Bytes;
 use http2::Encoded;
+use http2::client::CallError;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -19,14 +21,12 @@ pub(crate) const MAX_MOVES: u32 = 2;
 pub(crate) const REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// How long a stream that requires a leader looks for one, which allows for an election.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
-/// Prefixes of the methods that concern one member, or that may wait for any length of time.
-const STATIONARY: [&str; 5] = [
-    "/etcdserverpb.Maintenance/",
-    "/quorate.",
-    "/grpc.health.",
-    "/v3lockpb.Lock/Lock",
-    "/v3electionpb.Election/Campaign",
-];
+/// A call that could wait forever fails once the client has left its member, and that is silent for this long.
+const SILENCE_LIMIT: Duration = Duration::from_secs(8);
+/// Prefixes of the methods that concern one member.
+const STATIONARY: [&str; 3] = ["/etcdserverpb.Maintenance/", "/quorate.", "/grpc.health."];
+/// The methods that wait for other clients.
+const QUEUEING: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 impl Client {
     /// For a proxy: picks members at random, and monitors even a single endpoint.
@@ -61,14 +61,14 @@ impl Client {
     }
 
     /// Returns `None` if the call `may_move`, and the client leaves `link` first. Any other call waits for its member.
-    pub(crate) async fn await_response<T, E>(
+    async fn await_response<T, E>(
         &self,
         link: &Link,
         path: &str,
         may_move: bool,
         response: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<T>, E> {
-        if !self.fails_over(path) {
+        if !self.fails_over(path) || QUEUEING.contains(&path) {
             return response.await.map(Some);
         }
         tokio::select! {
@@ -76,6 +76,40 @@ impl Client {
             response = link.time(response) => response.map(Some),
             () = link.left(), if may_move => Ok(None),
         }
+    }
+
+    /// As `await_response`, but a call that cannot move does not wait indefinitely for a frozen member.
+    pub(crate) async fn await_unary(
+        &self,
+        link: &Link,
+        path: &str,
+        may_move: bool,
+        timeout: Option<Duration>,
+        call: impl Future<Output = Result<Bytes, CallError>> + Send + 'static,
+    ) -> Result<Option<Bytes>, CallError> {
+        if !self.fails_over(path) || (timeout.is_some() && !QUEUEING.contains(&path)) {
+            return self.await_response(link, path, may_move, call).await;
+        }
+        let mut call = Box::pin(call);
+        let lost = async {
+            link.left().await;
+            link.silent_for(SILENCE_LIMIT).await;
+        };
+        tokio::select! {
+            biased;
+            response = self.await_response(link, path, may_move, &mut call) => return response,
+            () = lost => {}
+        }
+        // If the member resumed and saw a cancellation, it would delete the key on which the caller's next Lock relies.
+        tokio::spawn(call);
+        let status = http2::Status::new(
+            http2::Code::UNAVAILABLE,
+            "the member does not respond; the outcome of the call is unknown",
+        );
+        Err(CallError {
+            status,
+            unprocessed: false,
+        })
     }
 
     /// Whether to repeat a call elsewhere after this many attempts. A learner rejects it before it has any effect.

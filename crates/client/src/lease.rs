@@ -7,6 +7,7 @@ use api::{Code, Status};
 use http2::Encoded;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::connection::Probe;
 use crate::failover::{REOPEN_DELAY, Resumption, stream_ended};
 use crate::{Client, path};
 
@@ -19,6 +20,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct LeaseKeeper {
     client: Client,
     resumption: parking_lot::Mutex<Resumption>,
+    /// Held by the one renewal that keeps trying during an outage. The others wait for its success.
+    retrying: tokio::sync::Mutex<()>,
 }
 
 impl LeaseKeeper {
@@ -26,6 +29,7 @@ impl LeaseKeeper {
         LeaseKeeper {
             client: client.with_movable_streams(),
             resumption: parking_lot::Mutex::default(),
+            retrying: tokio::sync::Mutex::default(),
         }
     }
 
@@ -55,6 +59,7 @@ impl LeaseKeeper {
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
     pub async fn renew(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
         let (connections, mut limit) = (self.client.connections(), MIN_TIMEOUT);
+        let mut retrying = None;
         loop {
             let Ok(link) = connections.get(None).await else {
                 sleep(REOPEN_DELAY).await;
@@ -78,11 +83,16 @@ impl LeaseKeeper {
                 }
                 Err(_) => {
                     // Renewals reach the leader on a connection of their own, which no probe tests.
-                    if limit > MIN_TIMEOUT {
+                    if retrying.is_some() && matches!(timeout(MIN_TIMEOUT, link.probe(Probe::Quorum)).await, Ok(Ok(())))
+                    {
                         connections.reject(Some(&link));
                     }
                     limit = MAX_TIMEOUT.min(2 * limit);
                 }
+            }
+            retrying = retrying.or_else(|| self.retrying.try_lock().ok());
+            if retrying.is_none() {
+                drop(self.retrying.lock().await);
             }
         }
     }

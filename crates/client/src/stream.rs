@@ -9,7 +9,7 @@ use http2::{Encoded, MessageReceiver, MessageSender, SendError};
 use prost::Message;
 
 use crate::channel::{is_stale_token, status};
-use crate::connection::Link;
+use crate::connection::{Carrier, Link};
 
 /// The request half of a streaming call. Dropping the last clone closes the request stream.
 pub struct Sender<Q> {
@@ -49,6 +49,7 @@ impl<Q> Clone for Sender<Q> {
 pub struct Receiver<A> {
     inner: MessageReceiver,
     pub(crate) link: Arc<Link>,
+    _carrier: Option<Carrier>,
     /// Set when the server rejects the token, so that the client logs in before its next stream.
     needs_login: Arc<AtomicBool>,
     peeked: Option<Result<Option<bytes::Bytes>, Status>>,
@@ -99,6 +100,7 @@ pub(crate) fn stream<Q, A>(
     send: MessageSender,
     receive: MessageReceiver,
     link: Arc<Link>,
+    carrier: Option<Carrier>,
     needs_login: Arc<AtomicBool>,
 ) -> (Sender<Q>, Receiver<A>) {
     let sender = Sender {
@@ -108,6 +110,7 @@ pub(crate) fn stream<Q, A>(
     let receiver = Receiver {
         inner: receive,
         link,
+        _carrier: carrier,
         needs_login,
         peeked: None,
         message: PhantomData,

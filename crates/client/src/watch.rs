@@ -27,7 +27,7 @@ impl Watch {
     pub fn new(client: &Client, request: WatchCreateRequest) -> Watch {
         let mut set = WatchSet::new(client);
         Watch {
-            key: set.add(request),
+            key: set.add(request, 0),
             set,
             wants_progress: AtomicBool::new(false),
             awaited: None,

@@ -307,32 +307,33 @@ impl Leasing {
             start_revision: granted.header.map_or(0, |header| header.revision + 1),
             ..WatchCreateRequest::default()
         };
-        let mut watch = Watch::new(client, watched);
-        let keeper = LeaseKeeper::new(client);
-        let mut renewals = std::pin::pin!(keeper.keep(granted.id, |_, until| {
-            self.state.lock().valid_until = Some(until);
-            true
-        }));
         {
             let mut state = self.state.lock();
             (state.lease, state.valid_until) = (granted.id, Some(start + ttl));
         }
+        let keeper = LeaseKeeper::new(client);
+        let renewals = keeper.keep(granted.id, |_, until| {
+            self.state.lock().valid_until = Some(until);
+            true
+        });
+        tokio::select! {
+            ended = renewals => ended.and(Err(Error::LeaseNotFound.into())),
+            failed = self.follow_owners(client, Watch::new(client, watched)) => failed,
+        }
+    }
+
+    async fn follow_owners(&self, client: &Client, mut watch: Watch) -> Result<Infallible, api::Status> {
         loop {
-            tokio::select! {
-                ended = &mut renewals => return ended.and(Err(Error::LeaseNotFound.into())),
-                changes = watch.next() => {
-                    let changes = changes?;
-                    if changes.canceled {
-                        return Err(api::Status::new(Code::Unavailable, changes.cancel_reason));
-                    }
-                    for batch in changes.events.chunks(CONCURRENT_RELEASES) {
-                        let handled = batch.iter().map(|event| {
-                            let deleted = event.r#type == EventType::Delete as i32;
-                            self.on_owner_event(client, deleted, event.kv.clone().unwrap_or_default())
-                        });
-                        try_join_all(handled).await?;
-                    }
-                }
+            let changes = watch.next().await?;
+            if changes.canceled {
+                return Err(api::Status::new(Code::Unavailable, changes.cancel_reason));
+            }
+            for batch in changes.events.chunks(CONCURRENT_RELEASES) {
+                let handled = batch.iter().map(|event| {
+                    let deleted = event.r#type == EventType::Delete as i32;
+                    self.on_owner_event(client, deleted, event.kv.clone().unwrap_or_default())
+                });
+                try_join_all(handled).await?;
             }
         }
     }

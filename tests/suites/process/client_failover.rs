@@ -87,7 +87,7 @@ async fn reads_and_watches_leave_a_frozen_member_and_a_write_waits_for_it() {
     let client = client_at_first(&first, &second).await;
     let mut watch = watch(&client, "name");
     assert_eq!(next_value(&mut watch).await, "first");
-    first.signal(Signal::STOP);
+    first.freeze();
     let others = async {
         assert_eq!(responder(&client).await, "second");
         put(&client, "name", "later").await;
@@ -101,7 +101,7 @@ async fn reads_and_watches_leave_a_frozen_member_and_a_write_waits_for_it() {
 /// On a busy machine, the second endpoint could otherwise connect sooner.
 async fn client_at_first(first: &Member, second: &Member) -> Client {
     let client = client_of(&[first, second]);
-    second.signal(Signal::STOP);
+    second.freeze();
     client.connect().await.unwrap();
     second.signal(Signal::CONT);
     client
@@ -116,7 +116,7 @@ async fn a_watch_that_cannot_resume_elsewhere_waits_for_its_member() {
     compact(&direct, put(&direct, "other", "").await).await;
     let mut watch = watch(&client, "name");
     assert_eq!(next_value(&mut watch).await, "first");
-    first.signal(Signal::STOP);
+    first.freeze();
     assert_eq!(responder(&client).await, "second");
     assert!(tokio::time::timeout(Duration::from_secs(1), watch.next()).await.is_err());
     first.signal(Signal::CONT);
@@ -127,14 +127,15 @@ async fn a_watch_that_cannot_resume_elsewhere_waits_for_its_member() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_quorum_is_left_only_for_one_that_has_it() {
+#[ignore = "long"]
+async fn a_member_without_a_quorum_is_used_only_if_no_better_one_responds() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);
     cluster.put(0, "name", "first").await;
     let (first, second) = (cluster.members[0].as_ref().unwrap(), named_spec(dir.path(), 3).start());
     put(&client_of(&[&second]), "name", "second").await;
     let client = client_at_first(first, &second).await;
-    second.signal(Signal::STOP);
+    second.freeze();
     (1..3).for_each(|index| cluster.freeze(index));
     until(
         async || ensure(cluster.status(0).await.leader == 0, "it has a leader"),
@@ -151,6 +152,8 @@ async fn a_member_without_a_quorum_is_left_only_for_one_that_has_it() {
     second.signal(Signal::CONT);
     let has_left = async || ensure(client.range(&stale).await.unwrap().kvs[0].value == "second", "it stays");
     until(has_left, String::new).await;
+    second.freeze();
+    assert_eq!(client.range(&stale).await.unwrap().kvs[0].value, "first");
 }
 
 #[tokio::test]
@@ -205,4 +208,65 @@ async fn every_kind_of_call_leaves_a_learner() {
             .is_some()
     );
     assert_eq!(in_time(LeaseKeeper::new(&client().await).renew(7)).await.unwrap().0.ttl, 600);
+}
+
+#[tokio::test]
+async fn a_watch_stays_while_a_large_response_arrives_slowly() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    put(&client_of(&[&member]), "large", &"x".repeat(800_000)).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = vec![listener.local_addr().unwrap().to_string().parse().unwrap()];
+    let relay = async {
+        let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        let (mut from_member, mut to_member) =
+            tokio::net::TcpStream::connect(&member.endpoint).await.unwrap().into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_member).await });
+        tokio::spawn(async move {
+            let mut buffer = [0; 4096];
+            while let Ok(len @ 1..) = from_member.read(&mut buffer).await
+                && to_client.write_all(&buffer[..len]).await.is_ok()
+            {
+                tokio::time::sleep(Duration::from_millis(15)).await;
+            }
+        });
+        listener.accept().await
+    };
+    let mut watch = watch(
+        &Client::new(client::Options {
+            endpoints,
+            ..Default::default()
+        }),
+        "large",
+    );
+    tokio::select! {
+        value = next_value(&mut watch) => assert_eq!(value.len(), 800_000),
+        _ = relay => panic!("the client looks for another member"),
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_lock_call_at_a_frozen_member_fails_and_keeps_its_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = two_members(dir.path()).await;
+    let (client, direct) = (client_at_first(&first, &second).await, client_of(&[&first]));
+    direct.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    put(&direct, "lock/holder", "").await;
+    let (request, mut own_key) = (
+        api::pb::v3lockpb::LockRequest {
+            name: "lock".into(),
+            lease: 7,
+        },
+        watch(&direct, "lock/7"),
+    );
+    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    let (result, ()) = tokio::join!(lock, async {
+        next_value(&mut own_key).await;
+        first.freeze();
+    });
+    assert_eq!(result.unwrap_err().code, api::Code::Unavailable);
+    first.signal(Signal::CONT);
+    assert!(tokio::time::timeout(Duration::from_secs(1), own_key.next()).await.is_err());
 }

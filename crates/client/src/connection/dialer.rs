@@ -128,6 +128,7 @@ impl Dialer {
         tokio::spawn(task);
         connection.wait_for_preface().await.map_err(status)?;
         Ok(Link {
+            carriers: vec![Arc::new(connection.clone())].into(),
             connection,
             info,
             endpoint: endpoint.clone(),

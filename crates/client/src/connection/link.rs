@@ -1,6 +1,7 @@
 //! One established connection, and the probes that tell whether its member serves.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::pb::etcdserverpb::RangeRequest;
@@ -10,8 +11,9 @@ use api::{Code, Error, Status};
 use http2::Encoded;
 use prost::Message;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::dialer::Dialer;
 use crate::channel::{metadata, status};
 use crate::{ConnectionInfo, Endpoint, path};
 
@@ -23,12 +25,24 @@ const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// Both are calls that every etcd serves, so no policy on HTTP/2 pings applies to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Probe {
+pub(crate) enum Probe {
     /// The member responds, is a voter, and knows a leader. It needs no user, and costs the cluster nothing.
     Leader,
     /// The member completes a linearizable read. It checks permissions only afterwards, so a denial is a success.
     Quorum,
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Traffic {
+    /// A probe has completed, with any result.
+    Responsive,
+    /// A probe may only be waiting after other responses, as on a slow network.
+    Congested,
+    Silent,
+}
+
+/// A connection for long-lived streams. Each such stream holds a clone, which counts it.
+pub(crate) type Carrier = Arc<http2::client::Client>;
 
 pub(crate) struct Link {
     pub connection: http2::client::Client,
@@ -38,6 +52,8 @@ pub(crate) struct Link {
     /// Notified when a call suggests that the member does not serve.
     pub(super) suspicion: Notify,
     pub(super) is_left: watch::Sender<bool>,
+    /// `connection`, and then any further ones to the same endpoint.
+    pub(super) carriers: tokio::sync::Mutex<Vec<Carrier>>,
 }
 
 impl Link {
@@ -49,6 +65,38 @@ impl Link {
     pub(crate) async fn left(&self) {
         // `self` owns the sender, so the wait cannot fail.
         let _ = self.is_left.subscribe().wait_for(|is_left| *is_left).await;
+    }
+
+    /// Long-lived streams get only half of the streams that the member allows, so that calls and probes never wait for them.
+    pub(crate) async fn carrier(&self, dialer: &Dialer) -> Result<Carrier, Status> {
+        let mut carriers = self.carriers.lock().await;
+        carriers.retain(|carrier| !carrier.is_closed());
+        if let Some(carrier) = carriers
+            .iter()
+            .find(|it| Arc::strong_count(it) <= it.max_streams().div_ceil(2) as usize)
+        {
+            return Ok(carrier.clone());
+        }
+        let further = tokio::select! {
+            dialed = dialer.dial(&self.endpoint) => Arc::new(dialed?.connection),
+            () = self.left() => return Err(Status::new(Code::Unavailable, "the member does not serve")),
+        };
+        carriers.push(further.clone());
+        Ok(further)
+    }
+
+    /// Observes the connection for this long.
+    pub(super) async fn traffic(&self, period: Duration) -> Traffic {
+        let received = self.connection.received_bytes();
+        match tokio::join!(timeout(period, self.probe(Probe::Leader)), sleep(period)).0 {
+            Ok(_) => Traffic::Responsive,
+            Err(_) if self.connection.received_bytes() > received => Traffic::Congested,
+            Err(_) => Traffic::Silent,
+        }
+    }
+
+    pub(crate) async fn silent_for(&self, period: Duration) {
+        while self.traffic(period).await != Traffic::Silent {}
     }
 
     /// Awaits a response that should be quick, and tells the monitor if it is not.
@@ -70,7 +118,7 @@ impl Link {
         result
     }
 
-    pub(super) async fn probe(&self, probe: Probe) -> Result<(), Status> {
+    pub(crate) async fn probe(&self, probe: Probe) -> Result<(), Status> {
         let (path, request) = match probe {
             Probe::Leader => (HEALTH_CHECK, Encoded::empty()),
             Probe::Quorum => {

@@ -1,7 +1,8 @@
 //! Decides when to leave a member, without that member's cooperation.
 //!
 //! The client leaves only for a member that completes a linearizable read while its own fails a probe. So an election,
-//! a general overload or a lost quorum moves no client, and serializable reads keep working.
+//! a general overload or a lost quorum moves no client, and serializable reads keep working. For their sake, a
+//! member that stays completely silent is left for any other that responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +11,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dialer::{DIAL_STAGGER, Dialer};
-use super::link::{Link, Probe};
+use super::link::{Link, Probe, Traffic};
 use crate::Endpoint;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause between two probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
+const USUAL_PROBE_TIME: Duration = Duration::from_millis(100);
 const MIN_TOLERANCE: Duration = Duration::from_millis(500);
 const MAX_TOLERANCE: Duration = Duration::from_secs(4);
 /// After this long at one member, the tolerance is at its minimum again.
@@ -60,19 +62,36 @@ pub(super) async fn find_replacement(link: &Link, dialer: &Arc<Dialer>, toleranc
                 sleep(PROBE_PAUSE).await;
             }
         };
-        let replacement = async {
-            sleep(tolerance.after(started.elapsed())).await;
-            let found = search(link, dialer).await;
-            // After an election, all members recover at about the same time.
-            sleep(PROBE_PAUSE).await;
-            found
-        };
         tokio::select! {
             biased;
             () = passes => {}
-            found = replacement => return (found, cause),
+            found = replacement(link, dialer, tolerance.after(started.elapsed())) => return (found, cause),
         }
     }
+}
+
+/// Runs for as long as a probe of `link` has not passed.
+async fn replacement(link: &Link, dialer: &Arc<Dialer>, mut tolerance: Duration) -> Link {
+    sleep(USUAL_PROBE_TIME).await;
+    // A move would start a large response again. A congested network also has longer pauses.
+    while link.traffic(tolerance).await == Traffic::Congested {
+        tolerance = MAX_TOLERANCE;
+    }
+    let any_other = async {
+        loop {
+            link.silent_for(MAX_TOLERANCE).await;
+            if let Ok(found) = dialer.connect(Some(link)).await {
+                return found;
+            }
+        }
+    };
+    let found = tokio::select! {
+        found = search(link, dialer) => found,
+        found = any_other => found,
+    };
+    // After an election, all members recover at about the same time.
+    sleep(PROBE_PAUSE).await;
+    found
 }
 
 async fn search(current: &Link, dialer: &Arc<Dialer>) -> Link {

@@ -55,8 +55,9 @@ impl WatchSet {
         }
     }
 
-    pub fn add(&mut self, request: WatchCreateRequest) -> WatchKey {
-        self.table.add(request)
+    /// The cluster is known to have `reached` this revision; 0 if nothing is known.
+    pub fn add(&mut self, request: WatchCreateRequest, reached: i64) -> WatchKey {
+        self.table.add(request, reached)
     }
 
     pub fn remove(&mut self, key: WatchKey) {

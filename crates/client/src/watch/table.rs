@@ -2,6 +2,9 @@
 //!
 //! Each watch has a *position*: the first revision whose events it has not returned. A new stream starts there. A quiet
 //! watch's position would soon be compacted, so the table regularly asks the member for its progress.
+//!
+//! A member ignores that request while a watch on the stream starts at a future revision. So a watch starts one revision
+//! before its position if that is known to exist, and the table drops the events of that revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +37,8 @@ pub enum Update {
 struct Entry {
     /// Its `start_revision` is the position, or 0 until a watch from the current revision is created.
     request: WatchCreateRequest,
+    /// The cluster has reached the revision before the position.
+    has_predecessor: bool,
     /// Its ID on the current stream.
     id: i64,
     /// The start revision that the member got.
@@ -56,8 +61,6 @@ struct Stream {
     /// The IDs whose creation the member has not confirmed or rejected yet.
     unconfirmed: BTreeSet<i64>,
     next_id: i64,
-    /// The highest revision that the member has reported.
-    revision: i64,
     unanswered: Option<Unanswered>,
     outbox: Vec<RequestUnion>,
 }
@@ -104,22 +107,29 @@ impl Stream {
 }
 
 impl Entry {
+    fn early_start(&self) -> i64 {
+        self.request.start_revision - i64::from(self.has_predecessor && self.request.start_revision > 1)
+    }
+
     fn advance(&mut self, position: i64) {
+        self.has_predecessor |= position >= self.request.start_revision;
         self.request.start_revision = self.request.start_revision.max(position);
     }
 }
 
 impl Table {
-    pub fn add(&mut self, request: WatchCreateRequest) -> WatchKey {
+    /// The cluster is known to have `reached` this revision; 0 if nothing is known.
+    pub fn add(&mut self, request: WatchCreateRequest, reached: i64) -> WatchKey {
         self.last_key.0 += 1;
         let start = request.start_revision;
         let entry = self.entries.entry(self.last_key).or_insert(Entry {
             request,
+            has_predecessor: start == reached + 1,
             id: NO_WATCH,
             start,
             floor: start,
         });
-        self.stream.create(self.last_key, entry, start);
+        self.stream.create(self.last_key, entry, entry.early_start());
         self.last_key
     }
 
@@ -149,7 +159,7 @@ impl Table {
     pub fn restart(&mut self) {
         self.stream = Stream::default();
         for (key, entry) in &mut self.entries {
-            self.stream.create(*key, entry, entry.request.start_revision);
+            self.stream.create(*key, entry, entry.early_start());
         }
     }
 
@@ -169,25 +179,13 @@ impl Table {
         std::mem::take(&mut self.stream.outbox)
     }
 
-    /// Asks for progress. A member ignores that while a watch on the stream starts at a future revision. So after an
-    /// ignored request, such watches start again at the member's revision.
+    /// Also repeats a request that the member has ignored, as it does while a watch catches up.
     pub fn poll_progress(&mut self) {
-        let stream = &mut self.stream;
-        if stream.unanswered.is_some() {
-            for (key, entry) in &mut self.entries {
-                let is_ahead = stream.revision > 0 && entry.start > stream.revision;
-                if is_ahead && !stream.unconfirmed.contains(&entry.id) {
-                    stream.cancel(entry.id);
-                    stream.create(*key, entry, stream.revision);
-                }
-            }
-        }
-        stream.request_progress(self.requested);
+        self.stream.request_progress(self.requested);
     }
 
     pub fn receive(&mut self, mut response: WatchResponse) -> Option<Update> {
         let (header, stream) = (response.header.unwrap_or_default(), &mut self.stream);
-        stream.revision = stream.revision.max(header.revision);
         let id = match response.watch_id {
             // A rejection names no watch, but requests are handled in order.
             NO_WATCH if response.created => *stream.unconfirmed.first()?,

@@ -57,52 +57,40 @@ fn requests(table: &mut Table) -> Vec<String> {
 #[test]
 fn progress_advances_only_the_watches_that_it_covers() {
     let mut table = Table::default();
-    table.add(from(0));
-    table.add(from(3));
+    table.add(from(0), 0);
+    table.add(from(3), 0);
     table.poll_progress();
-    table.add(from(2));
+    table.add(from(2), 0);
     for id in [0, 2] {
         assert_eq!(table.receive(created(id, 5)), None);
     }
     table.receive(response(NO_WATCH, 9, &[])).unwrap();
     table.restart();
-    assert_eq!(requests(&mut table), ["create 0 at 10", "create 1 at 3", "create 2 at 2"]);
+    assert_eq!(requests(&mut table), ["create 0 at 9", "create 1 at 3", "create 2 at 2"]);
 }
 
 #[test]
-fn a_future_watch_starts_earlier_for_progress_and_hides_that() {
+fn a_watch_from_the_next_revision_starts_earlier_and_hides_that() {
     let mut table = Table::default();
-    let key = table.add(from(8));
-    table.receive(created(0, 5));
-    table.poll_progress();
-    table.poll_progress();
-    assert_eq!(
-        requests(&mut table),
-        ["create 0 at 8", "progress", "cancel 0", "create 1 at 5", "progress"]
-    );
-    for hidden in [
-        response(0, 8, &[8]),
-        created(1, 5),
-        response(1, 5, &[5]),
-        response(1, 6, &[]),
-        compacted(1, 8),
-    ] {
+    let key = table.add(from(8), 7);
+    assert_eq!(requests(&mut table), ["create 0 at 7"]);
+    for hidden in [created(0, 5), response(0, 6, &[]), response(0, 7, &[7]), compacted(0, 8)] {
         assert_eq!(table.receive(hidden), None);
     }
-    assert_eq!(requests(&mut table), ["cancel 1", "create 2 at 8"]);
+    assert_eq!(requests(&mut table), ["cancel 0", "create 1 at 8"]);
     assert_eq!(
-        table.receive(response(2, 8, &[8])),
+        table.receive(response(1, 8, &[8])),
         Some(Update::Response(key, response(0, 8, &[8])))
     );
-    assert_eq!(table.receive(compacted(2, 10)), Some(Update::Response(key, compacted(0, 10))));
-    assert_eq!(requests(&mut table), ["cancel 2"]);
+    assert_eq!(table.receive(compacted(1, 10)), Some(Update::Response(key, compacted(0, 10))));
+    assert_eq!(requests(&mut table), ["cancel 1"]);
     assert!(table.is_empty());
 }
 
 #[test]
 fn a_rejection_belongs_to_the_oldest_request_even_if_that_was_removed() {
     let mut table = Table::default();
-    let keys = [1, 2, 3].map(|start| table.add(from(start)));
+    let keys = [1, 2, 3].map(|start| table.add(from(start), 0));
     table.remove(keys[0]);
     let rejection = WatchResponse {
         canceled: true,
@@ -116,7 +104,7 @@ fn a_rejection_belongs_to_the_oldest_request_even_if_that_was_removed() {
 #[test]
 fn a_response_in_flight_does_not_satisfy_a_later_progress_request() {
     let mut table = Table::default();
-    table.add(from(0));
+    table.add(from(0), 0);
     table.poll_progress();
     table.request_progress();
     assert_eq!(requests(&mut table), ["create 0 at 0", "progress"]);
@@ -129,7 +117,7 @@ fn a_response_in_flight_does_not_satisfy_a_later_progress_request() {
 #[test]
 fn a_watch_resumes_within_a_fragmented_revision() {
     let mut table = Table::default();
-    let key = table.add(from(2));
+    let key = table.add(from(2), 0);
     table.receive(WatchResponse {
         fragment: true,
         ..response(0, 5, &[5])

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context as TaskContext, Waker};
 
 use bytes::Bytes;
@@ -216,6 +217,7 @@ impl ClientConnection {
     }
 
     fn on_data(&mut self, slot: u32, data: &[u8], end_stream: bool) {
+        self.queue.received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         let limit = self.options.max_receive_message_bytes;
         let Some(stream) = self.wire.streams.get(slot) else { return };
         let mut has_capacity = true;
@@ -360,6 +362,7 @@ impl Role for ClientConnection {
             Event::Reset { slot, code } => self.abort(slot, reset_status(code), code == ErrorCode::REFUSED_STREAM),
             Event::GoAway { last, code, debug } => self.on_goaway(last, code, debug),
             Event::Settings => {
+                self.queue.max_streams.store(self.wire.peer_max_streams, Ordering::Relaxed);
                 if !std::mem::replace(&mut self.queue.state.lock().preface_received, true) {
                     self.queue.state_changed.notify_waiters();
                 }

@@ -8,6 +8,7 @@ mod response;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -113,6 +114,8 @@ struct Queue {
     stream_window: usize,
     stream_queue: usize,
     max_send: usize,
+    received_bytes: AtomicU64,
+    max_streams: AtomicU32,
 }
 
 #[derive(Default)]
@@ -173,6 +176,8 @@ where
         stream_window: options.initial_stream_window as usize,
         stream_queue: options.stream_queue_bytes,
         max_send: options.max_send_message_bytes,
+        received_bytes: AtomicU64::new(0),
+        max_streams: AtomicU32::new(u32::MAX),
     });
     let keepalive = KeepAlive {
         interval: options.keepalive_interval,
@@ -264,6 +269,18 @@ impl Client {
     /// Whether the server sent GOAWAY with `too_many_pings`, because keepalive pings exceeded its policy.
     pub fn has_pinged_too_often(&self) -> bool {
         self.handle.queue.state.lock().pinged_too_often
+    }
+
+    /// The bytes of all responses so far, including incomplete ones.
+    #[doc(hidden)]
+    pub fn received_bytes(&self) -> u64 {
+        self.handle.queue.received_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The server's limit on concurrent calls.
+    #[doc(hidden)]
+    pub fn max_streams(&self) -> u32 {
+        self.handle.queue.max_streams.load(Ordering::Relaxed)
     }
 
     /// Whether the connection rejects new calls.

@@ -182,14 +182,15 @@ impl Group {
         let key = match positions.filter(|(position, _)| *position <= from).max() {
             Some((_, key)) => key,
             None => {
-                let key = self.upstream.add(WatchCreateRequest {
+                let request = WatchCreateRequest {
                     key: range.0.clone(),
                     range_end: range.1.clone(),
                     start_revision: from,
                     progress_notify: true,
                     prev_kv: true,
                     ..WatchCreateRequest::default()
-                });
+                };
+                let key = self.upstream.add(request, self.header.revision);
                 keys.push(key);
                 self.shared.insert(
                     key,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub use rustix::process::Signal;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, WaitOptions, kill_process, waitpid};
 
 use crate::network::{address, namespace};
 use crate::ports::free_port;
@@ -165,6 +165,12 @@ impl Member {
 
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
+    }
+
+    /// Returns once every thread has stopped. The signal alone lets them run for a moment longer.
+    pub fn freeze(&self) {
+        self.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED).expect("the process is a child");
     }
 
     /// Waits until the threads that write the log are idle: a response can overtake the line logged before it.

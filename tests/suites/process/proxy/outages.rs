@@ -1,7 +1,6 @@
 //! What the proxies hide when members fail.
 
 use api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
-use testkit::member::Signal;
 
 use super::*;
 use crate::client_failover::{client_of, compact, in_time, put, responder, two_members};
@@ -94,7 +93,7 @@ async fn proxies_spread_and_an_idle_one_leaves_a_frozen_member() {
         .map(|()| proxy)
     };
     let proxy = until(at_second, String::new).await;
-    second.signal(Signal::STOP);
+    second.freeze();
     wait_for_log(&proxy, "left an endpoint that does not serve", 1).await;
     put(&client_of(&[&proxy]), "k", "v").await;
 }

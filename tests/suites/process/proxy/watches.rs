@@ -1,7 +1,7 @@
 //! The proxy's watch IDs, its use of upstream streams, and progress.
 
 use super::*;
-use crate::client_failover::{client_of, compact, put};
+use crate::client_failover::{client_of, compact, in_time, put};
 
 #[tokio::test]
 async fn a_compacted_watch_keeps_its_id_and_takes_no_other_with_it() {
@@ -78,4 +78,24 @@ async fn progress_needs_no_write_and_never_precedes_a_start_revision() {
         put(&client, "f", "too early").await
     });
     assert_eq!(reported, revision + 1);
+}
+
+#[tokio::test]
+async fn watches_with_many_tokens_leave_streams_for_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path())
+        .with(&["--max-concurrent-streams=4", "--bcrypt-cost=4"])
+        .start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &[]).start();
+    let connection = connect(&proxy.endpoint).await.unwrap();
+    enable_auth(&connection).await;
+    let mut streams = Vec::new();
+    for _ in 0..6 {
+        let mut metadata = Metadata::new();
+        metadata.push("token", in_time(login(&connection)).await);
+        let mut stream = WatchStream::open_as(&connection, &metadata);
+        stream.watch("k", 0).await;
+        streams.push(stream);
+    }
+    wait_for_watchers(&member, 6.0).await;
 }
