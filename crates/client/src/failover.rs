@@ -24,7 +24,7 @@ const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 /// A call that could wait forever fails once the client has left its member, and that is silent for this long.
 const SILENCE_LIMIT: Duration = Duration::from_secs(8);
 /// Prefixes of the methods that concern one member.
-const STATIONARY: [&str; 3] = ["/etcdserverpb.Maintenance/", "/quorate.", "/grpc.health."];
+const STATIONARY: [&str; 2] = ["/etcdserverpb.Maintenance/", "/quorate."];
 /// The methods that wait for other clients.
 const QUEUEING: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 

@@ -105,6 +105,7 @@ fn retry_policy(method: Method) -> RetryPolicy {
         M::Range | M::LeaseTimeToLive | M::LeaseLeases | M::MemberList | M::Leader | M::Authenticate => {
             RetryPolicy::Yes
         }
+        M::HealthCheck => RetryPolicy::Yes,
         _ => RetryPolicy::UnlessSent,
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::dialer::{DIAL_STAGGER, Dialer};
 use super::link::{Link, Probe, Traffic};
@@ -22,7 +22,8 @@ const MIN_TOLERANCE: Duration = Duration::from_millis(500);
 const MAX_TOLERANCE: Duration = Duration::from_secs(4);
 /// After this long at one member, the tolerance is at its minimum again.
 const SETTLED: Duration = Duration::from_secs(30);
-/// A candidate gets a new connection after this long, because its address may lead to another member by then.
+/// In a long outage, the search opens one connection at this interval.
+const MAX_DIAL_PAUSE: Duration = Duration::from_secs(2);
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a probe may fail before the search for another member begins. It grows with each move, so that a load which
@@ -94,37 +95,35 @@ async fn replacement(link: &Link, dialer: &Arc<Dialer>, mut tolerance: Duration)
     found
 }
 
+/// Each attempt has a new connection, because a load balancer may lead the next one to another member. Attempts
+/// overlap, so that one at a silent member delays no other.
 async fn search(current: &Link, dialer: &Arc<Dialer>) -> Link {
+    let (mut attempts, mut untried) = (JoinSet::new(), Vec::new().into_iter());
+    let (started, mut next) = (Instant::now(), Instant::now());
     loop {
-        let mut candidates = JoinSet::new();
-        for (endpoint, position) in dialer.endpoints_after(Some(current)).into_iter().zip(0..) {
-            let dialer = dialer.clone();
-            candidates.spawn(async move {
-                sleep(DIAL_STAGGER * position).await;
-                timeout(CANDIDATE_TIMEOUT, once_serving(&dialer, &endpoint)).await
-            });
-        }
-        while let Some(result) = candidates.join_next().await {
-            if let Ok(Ok(link)) = result {
+        tokio::select! {
+            Some(result) = attempts.join_next() => if let Ok(Ok(Some(link))) = result {
                 return link;
+            },
+            () = sleep_until(next) => {
+                if untried.len() == 0 {
+                    untried = dialer.endpoints_after(Some(current)).into_iter();
+                }
+                if let Some(endpoint) = untried.next() {
+                    attempts.spawn(timeout(CANDIDATE_TIMEOUT, once_serving(dialer.clone(), endpoint)));
+                }
+                next = Instant::now() + (started.elapsed() / 4).clamp(DIAL_STAGGER, MAX_DIAL_PAUSE);
             }
         }
-        sleep(PROBE_PAUSE).await;
     }
 }
 
-async fn once_serving(dialer: &Dialer, endpoint: &Endpoint) -> Link {
-    loop {
-        if let Ok(link) = dialer.dial(endpoint).await {
-            while !link.connection.is_closed() {
-                if link.probe(Probe::Leader).await.is_ok() && link.probe(Probe::Quorum).await.is_ok() {
-                    return link;
-                }
-                sleep(PROBE_PAUSE).await;
-            }
-        }
-        sleep(PROBE_INTERVAL).await;
+async fn once_serving(dialer: Arc<Dialer>, endpoint: Endpoint) -> Option<Link> {
+    let link = dialer.dial(&endpoint).await.ok()?;
+    while link.probe(Probe::Leader).await.is_err() || link.probe(Probe::Quorum).await.is_err() {
+        sleep(PROBE_PAUSE).await;
     }
+    Some(link)
 }
 
 #[cfg(test)]

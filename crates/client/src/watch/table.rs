@@ -3,8 +3,8 @@
 //! Each watch has a *position*: the first revision whose events it has not returned. A new stream starts there. A quiet
 //! watch's position would soon be compacted, so the table regularly asks the member for its progress.
 //!
-//! A member ignores that request while a watch on the stream starts at a future revision. So a watch starts one revision
-//! before its position if that is known to exist, and the table drops the events of that revision.
+//! A member ignores that request while a watch on the stream names a future revision, even the next one. So a watch that
+//! may be up to date first names none. If the member then confirms another revision, it starts again at its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,6 @@ use api::pb::etcdserverpb::watch_request::RequestUnion;
 use api::pb::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
 };
-use api::pb::mvccpb::Event;
 
 /// The watch ID of responses that belong to no single watch.
 pub const NO_WATCH: i64 = -1;
@@ -39,20 +38,21 @@ struct Entry {
     request: WatchCreateRequest,
     /// The cluster has reached the revision before the position.
     has_predecessor: bool,
-    /// Its ID on the current stream.
-    id: i64,
-    /// The start revision that the member got.
-    start: i64,
-    /// The position at that time. Earlier events are dropped.
-    floor: i64,
+    attempt: Attempt,
 }
 
-/// The oldest progress request without a response.
-#[derive(Clone, Copy)]
-struct Unanswered {
-    ticket: Ticket,
-    /// etcd can confirm a later watch before it sends the response, which says nothing about that watch.
-    ids_below: i64,
+/// A watch on the current stream.
+#[derive(Default)]
+struct Attempt {
+    id: i64,
+    /// It has named no revision, although it has a position.
+    is_tentative: bool,
+    /// Its position at first. Earlier events are dropped.
+    floor: i64,
+    /// The member's revision when it confirmed the watch.
+    created_at: Option<i64>,
+    /// The number of progress requests that were sent before it.
+    earlier_polls: u64,
 }
 
 #[derive(Default)]
@@ -61,7 +61,11 @@ struct Stream {
     /// The IDs whose creation the member has not confirmed or rejected yet.
     unconfirmed: BTreeSet<i64>,
     next_id: i64,
-    unanswered: Option<Unanswered>,
+    /// The ticket of the oldest progress request since the last response.
+    unanswered: Option<Ticket>,
+    polls: u64,
+    /// The member has responded to or ignored at least this many of the `polls`.
+    settled_polls: u64,
     outbox: Vec<RequestUnion>,
 }
 
@@ -74,20 +78,23 @@ pub(super) struct Table {
     stream: Stream,
 }
 
-fn revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
 impl Stream {
-    fn create(&mut self, key: WatchKey, entry: &mut Entry, start: i64) {
+    fn create(&mut self, key: WatchKey, entry: &mut Entry, is_tentative: bool) {
         // These are also the IDs that a server assigns if it ignores the requested one, as etcd's proxy does.
-        (entry.id, entry.start, entry.floor) = (self.next_id, start, entry.request.start_revision);
+        let id = self.next_id;
         self.next_id += 1;
-        self.keys.insert(entry.id, key);
-        self.unconfirmed.insert(entry.id);
+        entry.attempt = Attempt {
+            id,
+            is_tentative,
+            floor: entry.request.start_revision,
+            created_at: None,
+            earlier_polls: self.polls,
+        };
+        self.keys.insert(id, key);
+        self.unconfirmed.insert(id);
         self.outbox.push(RequestUnion::CreateRequest(WatchCreateRequest {
-            watch_id: entry.id,
-            start_revision: start,
+            watch_id: id,
+            start_revision: if is_tentative { 0 } else { entry.request.start_revision },
             ..entry.request.clone()
         }));
     }
@@ -98,19 +105,13 @@ impl Stream {
     }
 
     fn request_progress(&mut self, ticket: Ticket) {
-        self.unanswered.get_or_insert(Unanswered {
-            ticket,
-            ids_below: self.next_id,
-        });
+        self.unanswered.get_or_insert(ticket);
+        self.polls += 1;
         self.outbox.push(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 }
 
 impl Entry {
-    fn early_start(&self) -> i64 {
-        self.request.start_revision - i64::from(self.has_predecessor && self.request.start_revision > 1)
-    }
-
     fn advance(&mut self, position: i64) {
         self.has_predecessor |= position >= self.request.start_revision;
         self.request.start_revision = self.request.start_revision.max(position);
@@ -121,21 +122,19 @@ impl Table {
     /// The cluster is known to have `reached` this revision; 0 if nothing is known.
     pub fn add(&mut self, request: WatchCreateRequest, reached: i64) -> WatchKey {
         self.last_key.0 += 1;
-        let start = request.start_revision;
+        let has_predecessor = reached > 0 && request.start_revision == reached + 1;
         let entry = self.entries.entry(self.last_key).or_insert(Entry {
             request,
-            has_predecessor: start == reached + 1,
-            id: NO_WATCH,
-            start,
-            floor: start,
+            has_predecessor,
+            attempt: Attempt::default(),
         });
-        self.stream.create(self.last_key, entry, entry.early_start());
+        self.stream.create(self.last_key, entry, has_predecessor);
         self.last_key
     }
 
     pub fn remove(&mut self, key: WatchKey) {
         if let Some(entry) = self.entries.remove(&key) {
-            self.stream.cancel(entry.id);
+            self.stream.cancel(entry.attempt.id);
         }
     }
 
@@ -159,7 +158,7 @@ impl Table {
     pub fn restart(&mut self) {
         self.stream = Stream::default();
         for (key, entry) in &mut self.entries {
-            self.stream.create(*key, entry, entry.early_start());
+            self.stream.create(*key, entry, entry.has_predecessor);
         }
     }
 
@@ -202,21 +201,24 @@ impl Table {
         if response.canceled {
             // etcd keeps a compacted watch until it is cancelled, and reports no progress meanwhile.
             stream.cancel(id);
-            if entry.start < position && (1..=position).contains(&response.compact_revision) {
-                stream.create(key, entry, position);
-                return None;
-            }
             self.entries.remove(&key);
-        } else if let Some(last) = response.events.last() {
-            // The next fragment may continue this revision.
-            entry.advance(revision(last) + i64::from(!response.fragment));
-            response.events.retain(|event| revision(event) >= entry.floor);
-            response.events.first()?;
         } else if response.created {
+            entry.attempt.created_at = Some(header.revision);
             if position == 0 {
                 entry.advance(header.revision + 1);
+            } else if entry.attempt.is_tentative && position != header.revision + 1 {
+                stream.cancel(id);
+                stream.create(key, entry, false);
             }
             return None;
+        } else if let Some(last) = response.events.last() {
+            // The next fragment may continue this revision.
+            entry.advance(last.kv.as_ref()?.mod_revision + i64::from(!response.fragment));
+            // etcd reads the revision for its confirmation only after the watch has begun.
+            response
+                .events
+                .retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.attempt.floor));
+            response.events.first()?;
         } else if header.revision + 1 < position {
             return None;
         } else {
@@ -225,14 +227,19 @@ impl Table {
         Some(Update::Response(key, response))
     }
 
+    /// etcd's confirmation of a watch can overtake an earlier progress response, which says nothing about that watch. A
+    /// response is certainly later if it has a higher revision, or if no earlier request can be left.
     fn receive_progress(&mut self, header: ResponseHeader) -> Option<Update> {
-        let Unanswered { ticket, ids_below } = self.stream.unanswered.take()?;
+        let attempts = self.entries.values().map(|entry| &entry.attempt);
+        let older = attempts.filter(|it| it.created_at.is_some_and(|revision| revision < header.revision));
+        let settled = older.map(|it| it.earlier_polls).fold(self.stream.settled_polls, u64::max);
+        self.stream.settled_polls = settled + 1;
         for entry in self.entries.values_mut() {
-            if entry.id < ids_below && !self.stream.unconfirmed.contains(&entry.id) {
+            if entry.attempt.earlier_polls <= settled && entry.attempt.created_at.is_some() {
                 entry.advance(header.revision + 1);
             }
         }
-        self.answered = ticket;
-        Some(Update::Progress(ticket, header))
+        self.answered = self.stream.unanswered.take().unwrap_or(self.answered);
+        Some(Update::Progress(self.answered, header))
     }
 }

@@ -57,30 +57,48 @@ fn requests(table: &mut Table) -> Vec<String> {
 #[test]
 fn progress_advances_only_the_watches_that_it_covers() {
     let mut table = Table::default();
-    table.add(from(0), 0);
-    table.add(from(3), 0);
-    table.poll_progress();
-    table.add(from(2), 0);
-    for id in [0, 2] {
-        assert_eq!(table.receive(created(id, 5)), None);
-    }
-    table.receive(response(NO_WATCH, 9, &[])).unwrap();
-    table.restart();
-    assert_eq!(requests(&mut table), ["create 0 at 9", "create 1 at 3", "create 2 at 2"]);
+    let (current, unconfirmed) = (table.add(from(0), 0), table.add(from(3), 0));
+    table.receive(created(0, 5));
+    (0..5).for_each(|_| table.poll_progress());
+    let later = table.add(from(2), 0);
+    table.receive(created(2, 9));
+    let mut positions_after = |revision| {
+        table.poll_progress();
+        table.receive(response(NO_WATCH, revision, &[]));
+        [current, unconfirmed, later].map(|key| table.position(key))
+    };
+    assert_eq!([8, 9, 10].map(&mut positions_after), [[9, 3, 2], [10, 3, 2], [11, 3, 11]]);
 }
 
 #[test]
-fn a_watch_from_the_next_revision_starts_earlier_and_hides_that() {
+fn progress_covers_a_watch_in_an_idle_cluster_once_no_earlier_request_can_be_left() {
+    let mut table = Table::default();
+    table.poll_progress();
+    let key = table.add(from(2), 0);
+    table.receive(created(0, 9));
+    for position in [2, 10] {
+        table.poll_progress();
+        table.receive(response(NO_WATCH, 9, &[]));
+        assert_eq!(table.position(key), position);
+    }
+}
+
+#[test]
+fn a_current_watch_names_its_position_only_if_the_member_is_elsewhere() {
     let mut table = Table::default();
     let key = table.add(from(8), 7);
-    assert_eq!(requests(&mut table), ["create 0 at 7"]);
-    for hidden in [created(0, 5), response(0, 6, &[]), response(0, 7, &[7]), compacted(0, 8)] {
+    for hidden in [created(0, 7), response(0, 6, &[]), response(0, 7, &[7])] {
         assert_eq!(table.receive(hidden), None);
     }
-    assert_eq!(requests(&mut table), ["cancel 0", "create 1 at 8"]);
+    assert_eq!(requests(&mut table), ["create 0 at 0"]);
+    table.restart();
+    for hidden in [created(0, 8), response(0, 9, &[9]), created(1, 9)] {
+        assert_eq!(table.receive(hidden), None);
+    }
+    assert_eq!(requests(&mut table), ["create 0 at 0", "cancel 0", "create 1 at 8"]);
     assert_eq!(
-        table.receive(response(1, 8, &[8])),
-        Some(Update::Response(key, response(0, 8, &[8])))
+        table.receive(response(1, 9, &[8])),
+        Some(Update::Response(key, response(0, 9, &[8])))
     );
     assert_eq!(table.receive(compacted(1, 10)), Some(Update::Response(key, compacted(0, 10))));
     assert_eq!(requests(&mut table), ["cancel 1"]);

@@ -37,20 +37,20 @@ pub struct Replay {
     pub bytes_in_use: u64,
     /// The changes that are not in the file yet, including those about to be applied.
     pub pending_bytes: u64,
-    pub unfinished_compactions: usize,
-    pub serves_clients: bool,
+    pub is_compacting: bool,
     pub is_leader: bool,
 }
 
 impl Replay {
+    /// A wait also delays the member's reads, so it begins only in the last twentieth of the quota.
     pub fn nears_quota(&self) -> bool {
-        !self.quota.has_room(self.bytes_in_use + PAGE_OVERHEAD * self.pending_bytes)
+        !self
+            .quota
+            .fits(self.bytes_in_use + PAGE_OVERHEAD * self.pending_bytes, self.quota.bytes() / 20)
     }
 
-    /// The wait also delays reads. So a member with clients waits only once it is a whole compaction behind, as after a
-    /// partition.
     pub fn must_wait(&self) -> bool {
-        !self.is_leader && self.unfinished_compactions > usize::from(self.serves_clients) && self.nears_quota()
+        !self.is_leader && self.is_compacting && self.nears_quota()
     }
 }
 
@@ -62,10 +62,9 @@ mod tests {
     fn only_a_member_that_outruns_its_compactions_near_the_quota_waits() {
         let returning = Replay {
             quota: Quota::new(1000),
-            bytes_in_use: 800,
+            bytes_in_use: 850,
             pending_bytes: 60,
-            unfinished_compactions: 1,
-            serves_clients: false,
+            is_compacting: true,
             is_leader: false,
         };
         let waits_if = |change: fn(&mut Replay)| {
@@ -74,9 +73,7 @@ mod tests {
             replay.must_wait()
         };
         assert!(returning.must_wait());
-        assert!(waits_if(|it| (it.serves_clients, it.unfinished_compactions) = (true, 2)));
-        assert!(!waits_if(|it| it.serves_clients = true));
-        assert!(!waits_if(|it| it.unfinished_compactions = 0));
+        assert!(!waits_if(|it| it.is_compacting = false));
         assert!(!waits_if(|it| it.pending_bytes = 40));
         assert!(!waits_if(|it| it.is_leader = true));
     }

@@ -93,8 +93,8 @@ impl Node {
         self.compactions.receiver_count() > 0
     }
 
-    /// The number of unfinished compactions. They hurry for as long as the result exists.
-    pub(crate) fn await_compactions(&self) -> tokio::sync::watch::Receiver<usize> {
+    /// Compactions count as awaited for as long as the result exists.
+    pub(crate) fn hurry_compactions(&self) -> tokio::sync::watch::Receiver<usize> {
         self.compactions.subscribe()
     }
 

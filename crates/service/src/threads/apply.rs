@@ -180,25 +180,24 @@ impl Outputs {
         }
     }
 
-    fn replay(&self, bytes: u64, unfinished_compactions: usize) -> Replay {
+    fn replay(&self, bytes: u64) -> Replay {
         let node = &self.node;
         Replay {
             quota: node.quota().to_owned(),
             bytes_in_use: node.backend().size_in_use(),
             pending_bytes: node.backend().pending_bytes() as u64 + bytes,
-            unfinished_compactions,
-            serves_clients: *self.ready.borrow(),
+            is_compacting: node.is_compacting(),
             is_leader: node.progress().leader() == node.member_id().0,
         }
     }
 
     fn is_backlog_near_quota(&self, bytes: u64) -> bool {
-        bytes >= BACKLOG_BYTES && self.replay(bytes, 0).nears_quota()
+        bytes >= BACKLOG_BYTES && self.replay(bytes).nears_quota()
     }
 
     fn wait_for_space(&self, bytes: u64) {
-        let compactions = self.node.await_compactions();
-        while self.replay(bytes, *compactions.borrow()).must_wait() && !self.node.apply().is_closed() {
+        let _hurry = self.node.hurry_compactions();
+        while self.replay(bytes).must_wait() && !self.node.apply().is_closed() {
             std::thread::sleep(SPACE_POLL_INTERVAL);
         }
     }
