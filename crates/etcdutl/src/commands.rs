@@ -230,6 +230,13 @@ Exit status: 0 if the 99th percentile is under etcd's limit of 10 ms, otherwise 
                     "The cluster's --backup-to; empty means the one that the data directory names",
                 ),
                 Flag::new(
+                    "from-backup",
+                    Kind::Text,
+                    "",
+                    "Use the backup history at this URL in place of the databases",
+                ),
+                IDENTITY,
+                Flag::new(
                     "ignore-backup",
                     Kind::Bool,
                     "false",
@@ -416,7 +423,13 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         ignores_backup: flags.flag("ignore-backup"),
     };
     world::internal::survive_read_errors().map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
-    recover_with(&disk(), &request, &options, log::line)
+    match flags.text("from-backup") {
+        "" if flags.given("from-backup") => Err(Failure::arguments("--from-backup needs a backup's URL")),
+        "" => recover_with(&disk(), &request, &options, log::line),
+        url => {
+            recover::from_backup::recover(&disk(), &request, &options, &backups::url(url.as_ref(), flags), log::line)
+        }
+    }
 }
 
 fn run_disk_test(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {

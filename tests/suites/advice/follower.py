@@ -202,11 +202,12 @@ class Operator:
                 command += f" --compare-wal-dir={shlex.quote(str(other.wal_dir))}" if other.wal_dir else ""
         while True:
             has_succeeded, output = self._run_counted(command)
-            if has_succeeded and "etcdutl recover" not in command:
-                if "mv " not in command and "snapshot restore" not in command:
+            if has_succeeded and ("etcdutl recover" not in command or "--from-backup" in command):
+                if "mv " not in command:
                     return self._hosts
                 self.story.is_recovered = True
-                return [next((other for other in self._with_data if str(other.data_dir) in command), host)]
+                moves = command.partition("mv ")[2]
+                return [next((other for other in self._with_data if str(other.data_dir) in moves), host)]
             if block := printed.next_block(output):
                 command = block
             elif "Start the members with these directories as usual" in output:

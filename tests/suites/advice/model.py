@@ -12,6 +12,7 @@ import wal
 from faults import Disk
 from files import Tree, with_suffix
 from sources import DATABASE, write
+from sources import backup_end
 from states import State
 
 Keys = dict[bytes, bytes]
@@ -77,6 +78,7 @@ def expect(state: State) -> Expectation:
         return bisect.bisect_right(state.source.indexes, index)
 
     bases = [0] + [commit.index for disk in state.disks for commit in _intact_commits(disk)]
+    bases += [backup_end(state.backup.backup)] if state.backup else []
     continued = [run[-1] for disk in state.disks for run in _wal_runs(disk) if any(base + 1 in run for base in bases)]
     ends = sorted(end for end in map(_apparent_end, state.disks) if end is not None)
     quorum = state.topology.quorum

@@ -50,7 +50,7 @@ class Source:
     backup_url: str
 
 
-def _backup_end(backup: Tree) -> int:
+def backup_end(backup: Tree) -> int:
     """The Raft index that a restore reaches."""
     snapshots = [int(match[1], 16) for name in backup if (match := re.search(r"/snapshot-(\w{16})-[^.]*\.db$", name))]
     segments = [int(match[1], 16) for name in backup if (match := re.search(r"/log-\w{16}-(\w{16})-[^.]*$", name))]
@@ -95,7 +95,7 @@ def _capture(cluster: Cluster, writes: int) -> Moment:
             return False
         if not cluster.topology.backup:
             return True
-        return _backup_end(now.backup) >= _write_indexes(members[0])[-1] and all("backup.json" in member for member in members)
+        return backup_end(now.backup) >= _write_indexes(members[0])[-1] and all("backup.json" in member for member in members)
 
     if not wait_for(is_stable, TIMEOUT):
         raise TimeoutError(f"the files in {cluster.root} did not settle after {writes} writes")

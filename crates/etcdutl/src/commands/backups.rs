@@ -118,7 +118,7 @@ pub fn until(flags: &Values) -> Result<Until, Failure> {
 }
 
 /// A backup's URL, with the key files of `--identity` added.
-fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
+pub(super) fn url(argument: &std::ffi::OsStr, flags: &Values) -> String {
     let files = flags.list("identity");
     // The flag splits at commas, which a file name may contain.
     let joined = [files.join(",")];

@@ -253,19 +253,20 @@ fn list(url: &str, ours: &[&Assessment], verified: Option<HistoryName>) -> Resul
 /// Whether the history has entries that the chosen WAL lacks. Hashes are compared, because a deposed leader's WAL can
 /// be the longer one and still lack what its successor committed.
 fn is_ahead(disk: &DynDisk, history: &History, plan: Option<&Plan>) -> bool {
-    let is_in_wal = || {
-        let [from, end] = history.last_segment()?.points()?;
-        let mut point = from;
-        for leg in &plan?.legs {
-            let read = leg.read(disk, point.index, end.index.min(leg.until), &mut |entry| {
-                point = point.after(entry);
-                Ok(())
-            });
-            read.ok()?;
-        }
-        Some(end.index == history.tip() && point == end)
-    };
-    history.tip() > plan.map_or(0, Plan::committed) && is_in_wal() != Some(true)
+    plan.is_none_or(|plan| history.tip() > plan.committed() && has_last_segment(disk, history, plan) != Some(true))
+}
+
+/// Whether the plan's WALs have the same entries as the end of the history. `None` if they cannot be compared.
+pub(super) fn has_last_segment(disk: &DynDisk, history: &History, plan: &Plan) -> Option<bool> {
+    let [mut point, end] = history.last_segment()?.points()?;
+    for leg in &plan.legs {
+        let read = leg.read(disk, point.index, end.index.min(leg.until), &mut |entry| {
+            point = point.after(entry);
+            Ok(())
+        });
+        read.ok()?;
+    }
+    (point.index == history.tip()).then_some(point == end)
 }
 
 #[cfg(test)]

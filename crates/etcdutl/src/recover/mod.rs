@@ -7,6 +7,7 @@
 mod backup_check;
 mod choice;
 mod divergence;
+pub(crate) mod from_backup;
 mod refusals;
 mod report;
 mod restore_offer;
@@ -131,9 +132,15 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let damaged = choice::further_but_damaged(&ours, plan);
     if offers_restore {
         let offer = restore_offer::Offer {
-            own,
-            output: &output,
-            bump_revision: request.bump_revision,
+            command: refusals::command(
+                request,
+                &Options {
+                    is_dry_run: false,
+                    backup: None,
+                    ..options.clone()
+                },
+            ),
+            is_unnamed: former.is_none() && options.name.is_none(),
             file_commands: commands(),
             can_resume: intact.is_some(),
             damaged: damaged.as_ref(),

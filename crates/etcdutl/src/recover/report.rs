@@ -153,6 +153,12 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
     if options.is_dry_run && plan.witnesses().next().is_some() {
         text += "Only a real run verifies that this database and this WAL have one history.\n";
     }
+    text + &identity_warnings(&found[0], own, options)
+}
+
+/// `first` is the `--data-dir`.
+pub fn identity_warnings(first: &Assessment, own: &Member, options: &Options) -> String {
+    let mut text = String::new();
     if own.name.is_empty() {
         text += &format!(
             "Warning: no file has this member's name, and it gets the peer URL {}. If that is wrong, correct it with etcdctl \
@@ -160,8 +166,8 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
             own.peer_urls.join(",")
         );
     }
-    if found[0].overview.member().is_none() && options.name.is_none() {
-        let (dir, name) = (found[0].overview.config.data_dir.display(), display_name(own));
+    if first.overview.member().is_none() && options.name.is_none() {
+        let (dir, name) = (first.overview.config.data_dir.display(), display_name(own));
         text += &format!(
             "Warning: no WAL identifies the member of {dir}. If it is not {name}, recover again with --name.\n"
         );

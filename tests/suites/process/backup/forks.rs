@@ -10,7 +10,7 @@ fn listed_histories(refusal: &str) -> Vec<&str> {
 }
 
 /// The report or the refusal of a dry run.
-fn dry_run(fixture: &BackupMember, data_dir: &Path) -> String {
+fn dry_run(url: &str, data_dir: &Path) -> String {
     let request = Recover {
         data_dir: data_dir.to_owned(),
         compare: Vec::new(),
@@ -18,11 +18,26 @@ fn dry_run(fixture: &BackupMember, data_dir: &Path) -> String {
         bump_revision: 0,
     };
     let options = recover::Options {
-        backup: Some(fixture.url.clone()),
+        backup: Some(url.to_owned()),
         is_dry_run: true,
         ..Default::default()
     };
     recover_with(&disk(), &request, &options, log::nowhere).unwrap_or_else(|failure| failure.to_stderr(true))
+}
+
+/// Runs the printed command that recovers from the backup. The test's paths need no quotes.
+fn follow(refusal: &str, history: &str) {
+    let line = refusal
+        .lines()
+        .find_map(|line| line.strip_prefix("  etcdutl "))
+        .expect(refusal)
+        .replace("HISTORY", history);
+    let (arguments, moves) = line.split_once(" && ").unwrap();
+    assert_eq!(
+        etcdutl::commands::main(&arguments.split(' ').map(Into::into).collect::<Vec<_>>()),
+        0
+    );
+    assert!(std::process::Command::new("sh").args(["-c", moves]).status().unwrap().success());
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -76,7 +91,7 @@ async fn recover_warns_if_the_backups_successor_lacks_writes_of_the_directory() 
         );
 
         // The operator can keep either side.
-        let arguments = refusal.lines().find_map(|line| line.strip_prefix("  etcdutl snapshot restore "));
+        let arguments = refusal.split("--from-backup=").nth(1);
         let named = arguments.expect(&refusal).split(' ').next().unwrap();
         assert_eq!(named == "HISTORY", is_fork);
         let url = if is_fork { listed_histories(&refusal)[1] } else { named };
@@ -102,19 +117,19 @@ async fn recover_notices_a_rollback_and_does_not_choose_among_unrelated_historie
         assert!(member.terminate().success());
         revision
     };
-    let refusal = || dry_run(&fixture, &early);
+    let refusal = || dry_run(&fixture.url, &early);
     write().await;
     copy(data, &early);
     assert!(refusal().contains("nothing is lost"));
     let last = write().await;
-    assert!(refusal().contains("etcdutl snapshot restore file:"), "{}", refusal());
+    assert!(refusal().contains("--from-backup=file:"), "{}", refusal());
 
     // The same flags give a new cluster the same ID.
     fs::remove_dir_all(data).unwrap();
     let unrelated = write().await;
     let text = refusal();
     for expected in [
-        "restore HISTORY",
+        "--from-backup=HISTORY",
         " && mv ",
         "which holds writes that they lack",
         "start the members as usual",
@@ -192,8 +207,8 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
         (forced, "restored or forced"),
         (recreated, "only a lower revision"),
     ] {
-        let text = dry_run(&fixture, &dir);
-        assert!(text.contains(reason) && text.contains("restore HISTORY"), "{text}");
+        let text = dry_run(&fixture.url, &dir);
+        assert!(text.contains(reason) && text.contains("--from-backup=HISTORY"), "{text}");
     }
 }
 
@@ -224,12 +239,59 @@ async fn recover_notices_the_backup_of_a_cluster_that_was_restored_from_a_file()
         .unwrap();
         fixture.spec.extra = flags;
         let member = fixture.spec.start();
-        back_up(&member).await;
+        let last = back_up(&member).await;
         assert!(member.terminate().success());
-        let text = dry_run(&fixture, &old);
+        let text = dry_run(&fixture.url, &old);
         assert!(
-            text.contains("may have replaced this one") && text.contains("restore HISTORY"),
+            text.contains("may have replaced this one") && text.contains("--from-backup=HISTORY"),
             "{text}"
         );
+        // The old WAL is longer, and has the same terms.
+        follow(&text, listed_histories(&text)[0]);
+        assert_eq!(hashkv(&disk(), &database, 0).unwrap().revision, last);
     }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_recovery_from_the_backup_keeps_the_later_writes_of_the_wal() {
+    let mut fixture = BackupMember::new(&[]);
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    assert!(member.terminate().success());
+    // The WAL of a recovered member cannot rebuild its database.
+    let data = fixture.spec.data.clone();
+    fs::remove_dir_all(data.join("member")).unwrap();
+    follow(&dry_run(&fixture.url, &data), "");
+    let member = fixture.spec.start();
+    back_up(&member).await;
+    back_up(&member).await;
+    assert!(member.terminate().success());
+
+    fixture.spec.extra.clear();
+    let member = fixture.spec.start();
+    let last = put(&member, b"only in the WAL".to_vec()).await;
+    member.kill();
+    fs::remove_file(data.join("member/snap/db")).unwrap();
+    follow(&dry_run(&fixture.url, &data), "");
+    assert_eq!(hashkv(&disk(), &data.join("member/snap/db"), 0).unwrap().revision, last);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn old_members_stop_for_a_recovery_from_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = BackupCluster::start(dir.path());
+    fixture.cluster.put(0, "early", "1").await;
+    fixture.wait_for_backup(0).await;
+    fixture.cluster.kill(0);
+    fixture.cluster.put(1, "late", "2").await;
+    fixture.wait_for_backup(1).await;
+    let cluster = &mut fixture.cluster;
+    (1..3).for_each(|index| cluster.kill(index));
+    follow(&dry_run(&fixture.url, &cluster.specs[0].data), "");
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "late", false).await.as_deref(), Some("2"));
+    assert!(cluster.specs[1].spawn().wait_for_exit(testkit::wait::WAIT_TIMEOUT).success());
+    assert!(cluster.specs[1].data.join("member/superseded").exists());
 }
