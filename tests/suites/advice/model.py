@@ -11,8 +11,7 @@ import bolt
 import wal
 from faults import Disk
 from files import Tree, with_suffix
-from sources import DATABASE, write
-from sources import backup_end
+from sources import DATABASE, backup_end, write
 from states import State
 
 Keys = dict[bytes, bytes]
