@@ -38,7 +38,3 @@ pub mod shadow {
 pub mod succession {
     pub use crate::succession::*;
 }
-
-pub mod replay {
-    pub use crate::maintenance::replay::*;
-}

@@ -112,34 +112,3 @@ async fn members_that_were_killed_before_their_first_entry_start_again() {
     cluster.put(0, "first", "1").await;
     assert_eq!(cluster.get(2, "first", false).await.as_deref(), Some("1"));
 }
-
-#[tokio::test]
-#[ignore = "long"]
-async fn a_returning_member_compacts_before_its_backlog_exceeds_the_quota() {
-    use crate::client_failover::{client_of, compact, put};
-    const QUOTA: i64 = 32_000_000;
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut cluster = Cluster::start_with(
-        dir.path(),
-        None,
-        &[("quota-backend-bytes", &QUOTA.to_string()), ("auto-defrag", "false")],
-    );
-    cluster.put(2, "first", "v").await;
-    cluster.kill(2);
-    cluster.put(0, "second", "v").await;
-    let (client, value) = (client_of(&[cluster.members[0].as_ref().unwrap()]), "x".repeat(200_000));
-    for count in 1..=200 {
-        let revision = put(&client, "large", &value).await;
-        if count % 20 == 0 {
-            compact(&client, revision).await;
-        }
-    }
-    let slow = "compactAfterAcquiredBatchTxLock=1*sleep(4000)";
-    cluster.specs[2].environment.push(("GOFAIL_FAILPOINTS".into(), slow.into()));
-    cluster.restart(2);
-    cluster.status(2).await;
-    let returned = client_of(&[cluster.members[2].as_ref().unwrap()]);
-    compact(&returned, put(&returned, "last", "v").await).await;
-    assert!(cluster.status(2).await.db_size < QUOTA);
-    assert!(!cluster.log(2).contains("applied snapshot"));
-}

@@ -6,5 +6,4 @@ pub mod compaction;
 pub mod corruption;
 pub mod defrag;
 pub(crate) mod recheck;
-pub(crate) mod replay;
 pub mod scrub;

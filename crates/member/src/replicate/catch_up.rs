@@ -3,6 +3,9 @@
 //! The Raft log ends shortly before the last disk snapshot, but the WAL reaches further back, also after a restart. So
 //! Raft begins no snapshot on its own. For a follower that lacks compacted entries, the leader first reads their terms
 //! from the WAL, and extends its Raft log back to them. It allows the snapshot if that fails, or would cost more.
+//!
+//! A member applies a backlog faster than it compacts it, so its database can grow by all that it has missed. Its NOSPACE
+//! alarm would stop the whole cluster's writes. So if the quota lacks room for that, it gets a snapshot as early as in etcd.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +16,13 @@ use api::raft_logger::{Level, Logger};
 
 use super::entries::Position;
 use super::{Effect, Effects, Replicator, WalRead};
+use crate::quota::Quota;
 
 /// Entries of up to this multiple of the database's size are sent. It exceeds what the leader keeps for an absent
 /// member, so that writes during the return do not waste the kept segments.
 const MAX_GAP_FACTOR: u64 = 2;
+/// An entry can take this many times its size in the database, where a page can be half empty.
+const GROWTH_FACTOR: u64 = 2;
 /// A follower with overwritten entries rejects one probe after another. Each scan then starts this many times further
 /// before the probe.
 const MARGIN_FACTOR: u64 = 16;
@@ -26,11 +32,13 @@ const BOOTSTRAP_TERM: u64 = 1;
 const IS_EMPTY: &str = "it has no data";
 const MAY_PREDATE_RESTORE: &str = "it has never followed this cluster, so its data may be from before a restore";
 const NOT_IN_WAL: &str = "the WAL lacks the entries that it has missed";
+const BEYOND_QUOTA: &str = "the entries that it has missed could take its database past the quota";
 const TOO_LARGE: &str = "the entries that it has missed are much larger than the database";
 
 pub(super) struct CatchUp {
     is_enabled: bool,
     keeps_wal: bool,
+    quota: Option<Quota>,
     /// The last purge may have spared segments for a member.
     pub has_kept_wal: bool,
     attempts: BTreeMap<u64, Attempt>,
@@ -61,6 +69,7 @@ impl CatchUp {
         CatchUp {
             is_enabled: false,
             keeps_wal: false,
+            quota: None,
             has_kept_wal: false,
             attempts: BTreeMap::new(),
             scan: None,
@@ -137,6 +146,35 @@ impl Replicator {
         self.node.storage_mut().withholds_snapshot = true;
     }
 
+    /// Followers are assumed to have this quota too. The driver must run a `WalSurveyor`.
+    #[doc(hidden)]
+    pub fn limit_catch_up(&mut self, quota: Quota) {
+        self.catch_up.quota = Some(quota);
+    }
+
+    fn may_exceed_quota(&self, previous: u64) -> bool {
+        let (extent, Some(quota)) = (self.progress.wal_extent.lock(), self.catch_up.quota) else {
+            return false;
+        };
+        let is_far = previous.saturating_add(self.retention.catch_up_entries) < self.applied;
+        is_far
+            && extent
+                .gap(previous)
+                .is_some_and(|gap| !quota.fits(extent.database_bytes, GROWTH_FACTOR * gap.at_most))
+    }
+
+    /// Between disk snapshots, the Raft log alone can reach too far back.
+    pub(super) fn tick_catch_up(&mut self) {
+        let compacted = self.node.storage().compacted();
+        if self
+            .node
+            .progress()
+            .any(|(_, progress)| self.may_exceed_quota(progress.matched.max(compacted)))
+        {
+            self.shorten_log(self.applied);
+        }
+    }
+
     /// The first entry that an [`Effect::Purge`] must spare. The WAL is kept for a member until that has missed as much
     /// as the database holds, and only while the disk has room.
     #[doc(hidden)]
@@ -195,6 +233,9 @@ impl Replicator {
         }
         if self.is_unproven(peer) {
             return Err(MAY_PREDATE_RESTORE);
+        }
+        if self.may_exceed_quota(previous) {
+            return Err(BEYOND_QUOTA);
         }
         let extent = self.progress.wal_extent.lock();
         let gap = extent.gap(previous).ok_or(NOT_IN_WAL)?;

@@ -267,6 +267,7 @@ impl Replicator {
         self.tick_retention(effects);
         self.tick_backfill(effects);
         self.tick_unproven();
+        self.tick_catch_up();
     }
 
     /// Whether this member was removed or is shutting down, so that clients must use another one.

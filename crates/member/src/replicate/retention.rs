@@ -13,7 +13,7 @@ use super::{Effect, Effects, Replicator, WalRead};
 use crate::limits::{MAX_SKIPPED_PURGES, MEMORY_SHARE};
 
 pub(super) struct Retention {
-    catch_up_entries: u64,
+    pub catch_up_entries: u64,
     memory_bytes: u64,
     /// While snapshots are in flight, and for a while after, the Raft log is kept for their receivers to continue from.
     /// Each transfer is listed by its receiver.

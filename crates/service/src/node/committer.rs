@@ -93,11 +93,6 @@ impl Node {
         self.compactions.receiver_count() > 0
     }
 
-    /// Compactions count as awaited for as long as the result exists.
-    pub(crate) fn hurry_compactions(&self) -> tokio::sync::watch::Receiver<usize> {
-        self.compactions.subscribe()
-    }
-
     pub(crate) fn is_compacting(&self) -> bool {
         *self.compactions.borrow() > 0
     }

@@ -137,10 +137,6 @@ impl<C: Send + 'static> Combiner<C> {
         Some(Claim { combiner: self })
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.queue.lock().closed
-    }
-
     /// Accepts no more commands. [`Combiner::run`] finishes the queued ones, drops the state machine and returns.
     pub(crate) fn close(&self) {
         self.queue.lock().closed = true;

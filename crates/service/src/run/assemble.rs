@@ -159,6 +159,7 @@ fn build_node(
     let state = Handles::of(&opened);
     let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
     replicator.observe_membership(opened.cluster.clone());
+    replicator.limit_catch_up(opened.quota);
     replicator.set_write_budget(host::memory_budget(member::limits::WRITE_BUDGET_BYTES));
     if !config.feature_gates.is_enabled(Feature::FastFailover) {
         replicator.disable_fast_failover();

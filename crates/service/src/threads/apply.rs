@@ -2,7 +2,7 @@
 //! It runs on the `apply` thread, or for a few short entries inline on the WAL or peer thread that committed them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use api::MemberId;
 use api::pb::raftpb::Snapshot;
@@ -11,7 +11,6 @@ use member::apply::{Applier, ApplyError, ApplyOutcome};
 use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
 use member::duties::Duties;
 use member::internal::is_short_and_warm;
-use member::internal::replay::{self, BACKLOG_BYTES, Replay};
 use member::replicate::{Input, Proposal};
 use member::request::{self, Request};
 use member::snapshot::Incoming;
@@ -27,7 +26,6 @@ use crate::report::{changes, quotas};
 
 /// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
 const MAX_INLINE_ENTRIES: usize = 16;
-const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether the commands are cheap enough to run inline.
 fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
@@ -35,9 +33,7 @@ fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
     commands.iter().all(|command| match command {
         ApplyCommand::Entries(entries) => {
             count += entries.len();
-            count <= MAX_INLINE_ENTRIES
-                && replay::bytes_of(entries) < BACKLOG_BYTES
-                && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
+            count <= MAX_INLINE_ENTRIES && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
         }
         ApplyCommand::Reads(..) => true,
         ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
@@ -101,13 +97,6 @@ impl Machine for ApplyMachine {
             }
             match command {
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
-                ApplyCommand::Entries(entries) if self.outputs.is_backlog_near_quota(replay::bytes_of(&entries)) => {
-                    let applied = replay::parts(entries).into_iter().try_for_each(|part| {
-                        self.outputs.wait_for_space(replay::bytes_of(&part));
-                        self.run(ApplyCommand::Entries(part))
-                    });
-                    applied.unwrap_or_else(|error| self.halt(&error));
-                }
                 command => self.run(command).unwrap_or_else(|error| self.halt(&error)),
             }
         }
@@ -177,28 +166,6 @@ impl Outputs {
             if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
                 return;
             }
-        }
-    }
-
-    fn replay(&self, bytes: u64) -> Replay {
-        let node = &self.node;
-        Replay {
-            quota: node.quota().to_owned(),
-            bytes_in_use: node.backend().size_in_use(),
-            pending_bytes: node.backend().pending_bytes() as u64 + bytes,
-            is_compacting: node.is_compacting(),
-            is_leader: node.progress().leader() == node.member_id().0,
-        }
-    }
-
-    fn is_backlog_near_quota(&self, bytes: u64) -> bool {
-        bytes >= BACKLOG_BYTES && self.replay(bytes).nears_quota()
-    }
-
-    fn wait_for_space(&self, bytes: u64) {
-        let _hurry = self.node.hurry_compactions();
-        while self.replay(bytes).must_wait() && !self.node.apply().is_closed() {
-            std::thread::sleep(SPACE_POLL_INTERVAL);
         }
     }
 

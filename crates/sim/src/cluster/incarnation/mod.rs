@@ -242,6 +242,7 @@ impl Incarnation {
             replicator.disable_fast_failover();
         } else if restarts_cheaply {
             replicator.enable_wal_catch_up(true);
+            replicator.limit_catch_up(parts.quota);
             replicator.observe_membership(parts.cluster.clone());
         }
         // In a mixed cluster, a member may also be of a release that has only fast failover.

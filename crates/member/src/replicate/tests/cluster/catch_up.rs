@@ -34,13 +34,20 @@ fn led_by(leader: usize) -> TestCluster {
 }
 
 /// One member misses 40 writes, most of which are then compacted.
-fn miss_writes(mut cluster: TestCluster, database_bytes: u64) -> TestCluster {
+fn miss_writes(cluster: TestCluster, database_bytes: u64) -> TestCluster {
+    let mut cluster = miss_uncompacted_writes(cluster, database_bytes);
+    let node = &mut cluster.members[LEADER].node;
+    let last = node.last_index();
+    node.storage_mut().compact(last - 2);
+    cluster
+}
+
+fn miss_uncompacted_writes(mut cluster: TestCluster, database_bytes: u64) -> TestCluster {
     cluster.partitioned[ABSENT] = true;
     write(&mut cluster, LEADER, 40);
     let leader = &mut cluster.members[LEADER];
     leader.enable_wal_catch_up(true);
     let last = leader.node.last_index();
-    leader.node.storage_mut().compact(last - 2);
     let segment = |sequence| {
         (
             wal::SegmentName {
@@ -205,4 +212,18 @@ fn the_wal_of_an_absent_member_yields_to_free_space_at_once() {
     cluster.members[LEADER].progress.note_wal_space(1 << 30, 1 << 40);
     (0..3).for_each(|_| cluster.tick());
     assert_eq!((cluster.purges[LEADER], cluster.members[LEADER].wal_needed_from()), (2, None));
+}
+
+#[test]
+fn a_gap_that_could_exceed_the_quota_needs_a_snapshot_as_early_as_in_etcd() {
+    for miss in [miss_writes, miss_uncompacted_writes] {
+        for (room, catch_up_entries, snapshots) in [(LARGE, 10, 0), (SEGMENT_BYTES, 100, 0), (SEGMENT_BYTES, 10, 1)] {
+            let mut cluster = miss(led_by(LEADER), LARGE);
+            cluster.members[LEADER].limit_catch_up(crate::quota::Quota::new((LARGE + room) as i64));
+            cluster.members[LEADER].retention.catch_up_entries = catch_up_entries;
+            cluster.tick();
+            come_back(&mut cluster);
+            assert_eq!(cluster.snapshots_sent, snapshots, "{room}, {catch_up_entries}");
+        }
+    }
 }
