@@ -116,6 +116,24 @@ impl Selection {
         Ok(reached)
     }
 
+    /// Applies the history as far as it is readable: to the database at `path` if that exists, else to its newest snapshot.
+    pub(crate) fn fetch_readable(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<(), Failure> {
+        let replay = Replay {
+            selection: self,
+            disk,
+            path,
+            logger,
+        };
+        let mut point = if matches!(disk.exists(path), Ok(true)) {
+            None
+        } else {
+            replay.download_newest()?.point()
+        };
+        replay
+            .run(&mut point, self.history.tip(), &mut |_, _| Ok(ControlFlow::Continue(())))
+            .map(drop)
+    }
+
     fn not_reached(&self, end: ReplayEnd) -> Failure {
         let (name, position) = (self.history.name, format!("revision {} (Raft index {})", end.revision, end.index));
         let gap = self.history.gaps().into_iter().find(|gap| gap.last > end.index);

@@ -8,14 +8,14 @@ use api::ClusterId;
 use backup::History;
 use backup::state::{Bookmark, State};
 use member::bootstrap::Config;
-use member::cluster::Member;
+use member::cluster::{self, Member};
 use member::internal::assessment::{Assessment, Plan, unused_path};
 use member::internal::succession::Predecessor;
 use world::DynDisk;
 
 use super::{Options, Recover, SurvivingData, backup_check, build, choice, output_dir, report, steps, survivor};
 use crate::Failure;
-use crate::backup::Catalog;
+use crate::backup::{Catalog, Selection};
 use crate::log::Logger;
 use crate::restore::{Ancestry, Until};
 
@@ -32,6 +32,34 @@ impl<'d> Download<'d> {
         let created = disk.create_dir_all(&config.snap_dir(), 0o700);
         created.map_err(|error| Failure::new(compat::errno::at_path("create", &config.data_dir, &error)))?;
         Ok(Download { disk, config })
+    }
+
+    /// Replays the backup, and lets the WALs bridge its unreadable segments. Also returns the directories with those WALs.
+    fn replay(
+        &self,
+        selection: &Selection,
+        survivors: &[Assessment],
+        logger: Logger,
+    ) -> Result<(Plan, Vec<Assessment>), Failure> {
+        let (disk, path, bridged) = (self.disk, self.config.db_path(), self.config.data_dir.join("bridged"));
+        loop {
+            selection.fetch_readable(disk, &path, logger)?;
+            let fetched = Assessment::read(disk, &self.config).map_err(survivor::failure)?;
+            let wals: Vec<Assessment> = survivors
+                .iter()
+                .filter_map(|found| wal_of(disk, found, &selection.history, &fetched))
+                .collect();
+            let pool: Vec<&Assessment> = [&fetched].into_iter().chain(&wals).collect();
+            let plan = Plan::select_from(&pool, |base| base.last.index > 0)
+                .ok_or_else(|| Failure::new("the backup's database is not usable"))?;
+            if plan.base.last.index >= selection.history.tip() || plan.committed() == plan.base.last.index {
+                return Ok((plan, wals));
+            }
+            plan.build(disk, &bridged, plan.committed(), &mut |_| {})
+                .map_err(survivor::failure)?;
+            disk.rename(&bridged, &path)
+                .map_err(|error| Failure::new(compat::errno::at_path("rename", &bridged, &error)))?;
+        }
     }
 }
 
@@ -57,29 +85,23 @@ pub(crate) fn recover(
     let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request)?);
     let catalog = Catalog::open(crate::backup::open(url, logger)?)?;
     let (selection, download) = (catalog.select(Until::Newest)?, Download::beside(disk, &output)?);
-    let reached = selection
-        .fetch(disk, &download.config.db_path(), logger)
-        .map_err(|failure| alternatives(failure, &survivors))?;
-    let fetched = Assessment::read(disk, &download.config).map_err(survivor::failure)?;
+    let (history, explain) = (&selection.history, |failure| alternatives(failure, &survivors));
+    let (plan, wals) = download.replay(&selection, &survivors, logger).map_err(explain)?;
+    let (last, tip) = (plan.last.index, history.tip());
+    if last < tip && Plan::select(&choice::same_cluster(&survivors)).is_some_and(|alone| alone.last.index > last) {
+        return Err(explain(Failure::new(format!(
+            "the backup is readable only up to Raft index {last}"
+        ))));
+    }
 
-    let wals: Vec<Assessment> = survivors
-        .iter()
-        .filter_map(|found| wal_of(disk, found, &selection.history, &fetched))
-        .collect();
-    let pool: Vec<&Assessment> = [&fetched].into_iter().chain(&wals).collect();
-    let plan = Plan::select_from(&pool, |base| base.last.index > 0)
-        .ok_or_else(|| Failure::new("the backup's database is not usable"))?;
-    let state = choice::Choice::new(plan.clone(), &pool).all_members();
-    let own = &recovered_member(&survivors[0], &state, options)?;
-    let predecessor = Predecessor::new(selection.history.cluster().map(ClusterId), own.id(), &state);
+    let mut members = choice::Choice::new(plan.clone(), &[]).all_members();
+    let own = &recovered_member(&survivors[0], &members, options)?;
+    let mut origin = State::restored_from(Bookmark::new(history.name, plan.base.last.index.min(tip)));
+    origin.is_recovered = last < tip;
     let data = SurvivingData {
         plan: plan.clone(),
-        origin: Some(State::restored_from(Bookmark::new(reached.history, reached.index))),
-        ancestry: Ancestry::read(
-            disk,
-            predecessor,
-            survivors.iter().map(|found| found.overview.config.data_dir.as_path()),
-        ),
+        origin: Some(origin),
+        ancestry: ancestry(disk, &survivors, history, own, &mut members),
     };
     // Clients may have seen the revisions of any other history.
     let revisions = survivors.iter().filter_map(|found| Some(found.database.as_ref().ok()?.revision));
@@ -88,34 +110,73 @@ pub(crate) fn recover(
         .iter()
         .map(History::highest_revision)
         .chain(revisions)
-        .fold(reached.revision, i64::max);
+        .fold(plan.base.revision, i64::max);
     let bump = match request.bump_revision {
         0 => 0,
-        bump => bump.saturating_add(highest.abs_diff(reached.revision)),
+        bump => bump.saturating_add(highest.abs_diff(plan.base.revision)),
     };
-    let outcome = build(disk, data, own, &output, bump, logger).map_err(|failure| alternatives(failure, &survivors))?;
-
-    let unused = survivors
-        .iter()
-        .filter(|found| found.overview.log.last.index > plan.last.index)
-        .map(|found| {
-            let dir = found.overview.config.data_dir.display();
-            format!("Warning: the WAL of {dir} has higher Raft indexes, but does not provably continue this backup.\n")
-        });
+    let outcome = build(disk, data, own, &output, bump, logger).map_err(explain)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
     Ok(format!(
-        "The backup reaches Raft index {}, and the WALs add {} entries.\nPossible data loss: writes after those.\n{}{}\n\
-         {outcome}. Skip any step below that your command line already includes. {}",
-        reached.index,
-        plan.last.index - reached.index,
-        unused.collect::<String>(),
+        "{}{}\n{outcome}. Skip any step below that your command line already includes. {}",
+        loss(&survivors, &wals, last, tip),
         report::identity_warnings(&survivors[0], own, options),
         steps::describe(
             &steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output),
             own,
-            &state
+            &members
         )
     ))
+}
+
+/// The result ends at the Raft index `last`, and the backup at `tip`.
+fn loss(survivors: &[Assessment], wals: &[Assessment], last: u64, tip: u64) -> String {
+    let mut text =
+        format!("The backup and the WALs reach Raft index {last}.\nPossible data loss: writes after that index.\n");
+    if last < tip {
+        text += &format!("Warning: a missing or corrupt segment hides the backup's entries up to index {tip}.\n");
+    }
+    for found in survivors.iter().map(|found| &found.overview) {
+        let dir = &found.config.data_dir;
+        let (is_used, end) = (
+            wals.iter().any(|wal| wal.overview.config.data_dir == *dir),
+            found.committed.max(found.log.last.index),
+        );
+        if end > if is_used { last } else { 0 } {
+            text += &format!("Warning: {} may hold writes that this result lacks. Keep it.\n", dir.display());
+        }
+    }
+    text + &report::missing_wals(survivors)
+}
+
+/// The backup may be of a later cluster than the directories. The members of both must then stop, so this adds the
+/// earlier ones to `members`.
+fn ancestry(
+    disk: &DynDisk,
+    survivors: &[Assessment],
+    history: &History,
+    own: &Member,
+    members: &mut cluster::State,
+) -> Ancestry {
+    let (ours, cluster) = (choice::same_cluster(survivors), history.cluster().map(ClusterId));
+    let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
+    let dirs = survivors.iter().map(|found| found.overview.config.data_dir.as_path());
+    let is_one_cluster = choice::cluster_id(&ours) == cluster && members.members.contains_key(&own.id);
+    let former = earlier.members.values().find(|member| member.peer_urls == own.peer_urls);
+    let (Some(former), false) = (former, is_one_cluster) else {
+        return Ancestry::read(disk, of_backup, dirs);
+    };
+    // The first start looks for a leader only among the members of the first predecessor.
+    let mut of_both = Predecessor::new(None, former.id(), &earlier);
+    of_both.abandoned.extend(of_backup.abandoned.clone());
+    for (id, member) in &earlier.members {
+        if members.members.values().all(|listed| listed.peer_urls != member.peer_urls) {
+            members.members.entry(*id).or_insert_with(|| member.clone());
+        }
+    }
+    let mut ancestry = Ancestry::read(disk, of_both, dirs);
+    ancestry.other = Some(of_backup);
+    ancestry
 }
 
 /// The directory without its databases, if its WAL belongs to `history`. Equal IDs and terms do not prove that.
@@ -138,7 +199,7 @@ fn wal_of(disk: &DynDisk, found: &Assessment, history: &History, fetched: &Asses
 }
 
 /// A later cluster's history has other IDs, so the member of `--data-dir` is also matched by its peer URLs.
-fn recovered_member(first: &Assessment, state: &member::cluster::State, options: &Options) -> Result<Member, Failure> {
+fn recovered_member(first: &Assessment, state: &cluster::State, options: &Options) -> Result<Member, Failure> {
     let former = first.overview.former_member();
     let former = former.as_ref().map(|it| first.overview.members.members.get(&it.id).unwrap_or(it));
     let is_meant = |member: &&Member| match (&options.name, former) {

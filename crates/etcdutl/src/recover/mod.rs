@@ -146,7 +146,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             damaged: damaged.as_ref(),
             last_written: plan.and_then(|plan| report::last_written(disk, plan)),
         };
-        return Err(offer.refusal(&backup, &report));
+        return Err(offer.refusal(&backup, &(report + &report::missing_wals(&survivors))));
     }
     if let Some(damaged) = damaged {
         let again = refusals::after_acceptance(disk, &damaged, &ours, request, options);

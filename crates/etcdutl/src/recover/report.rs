@@ -116,8 +116,7 @@ pub fn last_written(disk: &DynDisk, plan: &Plan) -> Option<Moment> {
     Some(Moment::from_millis(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64))
 }
 
-/// What the operator must rule out before using the result.
-pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Options) -> String {
+pub fn missing_wals(found: &[Assessment]) -> String {
     let warn = |found: &Assessment| {
         format!(
             "Warning: {} has no WAL, so its newest writes are missing. If the member has a --wal-dir, do not use this \
@@ -125,7 +124,12 @@ pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Optio
             found.overview.config.data_dir.display()
         )
     };
-    let mut text: String = found.iter().filter(|found| !found.overview.log.exists).map(warn).collect();
+    found.iter().filter(|found| !found.overview.log.exists).map(warn).collect()
+}
+
+/// What the operator must rule out before using the result.
+pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Options) -> String {
+    let mut text = missing_wals(found);
     if found.iter().all(|found| !found.overview.log.exists) {
         text += "Warning: only a database is used. Members that were added after it was saved may not stop for this one: keep \
                  them down.\n";

@@ -54,7 +54,7 @@ impl Offer<'_> {
             format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
         });
         format!(
-            "{resumption}To keep the backup's writes, and any later ones of these WALs, recover from it.{identity} Then fence \
+            "{resumption}To keep the backup's writes, and those of any WAL that continues it, recover from it.{identity} Then fence \
              the old members as it explains, and start this one with its usual flags:\n  {} --from-backup={url} && {}\n\
              To recover without the backup{alternative}, add --ignore-backup",
             self.command,

@@ -10,6 +10,8 @@ use crate::Failure;
 
 pub(crate) struct Ancestry {
     predecessor: Predecessor,
+    /// A second cluster that the member replaces.
+    pub other: Option<Predecessor>,
     /// Of the surviving members that had been recovered before.
     earlier: Vec<Lineage>,
 }
@@ -20,12 +22,14 @@ impl Ancestry {
         let earlier = data_dirs.filter_map(|dir| Files::new(disk, &dir.join("member")).lineage().ok()?);
         Ancestry {
             predecessor,
+            other: None,
             earlier: earlier.collect(),
         }
     }
 
     pub(super) fn record(&self, disk: &DynDisk, member_dir: &Path, new: &RestoredCluster) -> Result<(), Failure> {
-        let lineage = Lineage::new(new.cluster_id, new.member_id, self.predecessor.clone(), &self.earlier);
+        let mut lineage = Lineage::new(new.cluster_id, new.member_id, self.predecessor.clone(), &self.earlier);
+        lineage.predecessors.extend(self.other.clone());
         let recorded = Files::new(disk, member_dir).record_recovered(&lineage);
         recorded.map_err(|error| Failure::new(compat::errno::at_path("write", member_dir, &error)))
     }

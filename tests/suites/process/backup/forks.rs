@@ -292,6 +292,43 @@ async fn old_members_stop_for_a_recovery_from_the_backup() {
     follow(&dry_run(&fixture.url, &cluster.specs[0].data), "");
     cluster.restart(0);
     assert_eq!(cluster.get(0, "late", false).await.as_deref(), Some("2"));
-    assert!(cluster.specs[1].spawn().wait_for_exit(testkit::wait::WAIT_TIMEOUT).success());
-    assert!(cluster.specs[1].data.join("member/superseded").exists());
+    let stops = |spec: &MemberSpec| {
+        assert!(spec.spawn().wait_for_exit(testkit::wait::WAIT_TIMEOUT).success());
+        fs::remove_file(spec.data.join("member/superseded")).unwrap();
+    };
+    stops(&cluster.specs[2]);
+
+    // The next recovery has a directory of the first cluster, and the backup of the second.
+    back_up(cluster.members[0].as_ref().unwrap()).await;
+    cluster.kill(0);
+    let successor = History::list_all(&Target::open(&fixture.url).unwrap()).unwrap().pop().unwrap().name;
+    follow(
+        &dry_run(&fixture.url, &cluster.specs[1].data),
+        &format!("{}/{successor}", fixture.url),
+    );
+    cluster.restart(1);
+    cluster.put(1, "last", "3").await;
+    stops(&cluster.specs[2]);
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_wal_bridges_a_corrupt_segment_of_the_backup() {
+    let fixture = BackupMember::new(&[]);
+    let (member, early) = (fixture.spec.start(), fixture.dir.path().join("early"));
+    back_up(&member).await;
+    back_up(&member).await;
+    let history = fixture.histories().remove(0);
+    back_up(&member).await;
+    assert!(member.terminate().success());
+    copy(&fixture.spec.data, &early);
+    let member = fixture.spec.start();
+    let last = back_up(&member).await;
+    assert!(member.terminate().success());
+
+    let dir = Path::new(fixture.url.trim_start_matches("file://")).join(history.name.to_string());
+    fs::write(dir.join(&history.last_segment().unwrap().file), "corrupt").unwrap();
+    assert!(fixture.restored_revision(&fixture.url).is_err());
+    follow(&dry_run(&fixture.url, &early), "");
+    assert_eq!(hashkv(&disk(), &early.join("member/snap/db"), 0).unwrap().revision, last);
 }
