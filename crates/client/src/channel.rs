@@ -418,8 +418,7 @@ impl Client {
             return Err(error);
         }
         let link = self.inner.connections.get(None).await?;
-        let is_long_lived = self.has_movable_streams && path != path::LEASE_KEEP_ALIVE;
-        let carrier = if is_long_lived {
+        let carrier = if self.has_movable_streams {
             Some(link.carrier(&self.connections().dialer).await?)
         } else {
             None

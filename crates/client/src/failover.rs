@@ -21,8 +21,9 @@ pub(crate) const MAX_MOVES: u32 = 2;
 pub(crate) const REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// How long a stream that requires a leader looks for one, which allows for an election.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
-/// A call that could wait forever fails once the client has left its member, and that is silent for this long.
-const SILENCE_LIMIT: Duration = Duration::from_secs(8);
+/// A call that could wait forever fails once the client has left its member, and that is silent or leaderless for
+/// this long.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(8);
 /// Prefixes of the methods that concern one member.
 const STATIONARY: [&str; 2] = ["/etcdserverpb.Maintenance/", "/quorate."];
 /// The methods that wait for other clients.
@@ -61,7 +62,7 @@ impl Client {
     }
 
     /// Returns `None` if the call `may_move`, and the client leaves `link` first. Any other call waits for its member.
-    async fn await_response<T, E>(
+    pub(crate) async fn await_response<T, E>(
         &self,
         link: &Link,
         path: &str,
@@ -78,7 +79,7 @@ impl Client {
         }
     }
 
-    /// As `await_response`, but a call that cannot move does not wait indefinitely for a frozen member.
+    /// As `await_response`, but a call that cannot move does not wait indefinitely for a frozen or partitioned member.
     pub(crate) async fn await_unary(
         &self,
         link: &Link,
@@ -93,7 +94,10 @@ impl Client {
         let mut call = Box::pin(call);
         let lost = async {
             link.left().await;
-            link.silent_for(SILENCE_LIMIT).await;
+            tokio::select! {
+                () = link.silent_for(OUTAGE_LIMIT) => {}
+                () = link.leaderless_for(OUTAGE_LIMIT) => {}
+            }
         };
         tokio::select! {
             biased;
@@ -104,7 +108,7 @@ impl Client {
         tokio::spawn(call);
         let status = http2::Status::new(
             http2::Code::UNAVAILABLE,
-            "the member does not respond; the outcome of the call is unknown",
+            "the member does not serve; the outcome of the call is unknown",
         );
         Err(CallError {
             status,

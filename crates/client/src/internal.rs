@@ -5,4 +5,4 @@ pub use crate::connection::Failover;
 pub use crate::lease::LeaseKeeper;
 pub use crate::net::keep_alive::enable_keep_alive;
 pub use crate::observation::Observation;
-pub use crate::watch::{NO_WATCH, Ticket, Update, WatchKey, WatchSet};
+pub use crate::watch::{NO_WATCH, ReadAhead, Ticket, Update, WatchKey, WatchSet};

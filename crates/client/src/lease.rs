@@ -1,4 +1,4 @@
-//! Keeps leases alive through outages. Each renewal has its own short stream, so an idle lease holds none.
+//! Keeps leases alive through outages. A stream carries one renewal at a time, so each can be repeated on its own.
 
 use std::time::Duration;
 
@@ -9,17 +9,49 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::Probe;
 use crate::failover::{REOPEN_DELAY, Resumption, stream_ended};
-use crate::{Client, path};
+use crate::{Client, Receiver, Sender, path};
 
 /// A renewal is repeated after this long, because a member may have forwarded it to a leader that has failed. The time
 /// doubles up to `MAX_TIMEOUT`.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TIMEOUT: Duration = Duration::from_secs(8);
 
+struct KeepAliveStream {
+    sender: Option<Sender<()>>,
+    receiver: Receiver<LeaseKeepAliveResponse>,
+}
+
+impl KeepAliveStream {
+    async fn open(client: &Client, id: i64) -> Result<(KeepAliveStream, LeaseKeepAliveResponse), Status> {
+        let request = Encoded::message(&LeaseKeepAliveRequest { id });
+        let (sender, mut receiver) = client.start_stream(path::LEASE_KEEP_ALIVE, request).await?;
+        let response = receiver.message().await?.ok_or_else(stream_ended)?;
+        Ok((KeepAliveStream { sender, receiver }, response))
+    }
+
+    /// Returns `None` after any failure, because a new stream may have another member and another token.
+    async fn renew(&mut self, client: &Client, id: i64) -> Option<LeaseKeepAliveResponse> {
+        self.sender.as_ref()?.queue(Encoded::message(&LeaseKeepAliveRequest { id }));
+        let link = self.receiver.link.clone();
+        client
+            .await_response(&link, path::LEASE_KEEP_ALIVE, true, self.receiver.message())
+            .await
+            .ok()??
+    }
+
+    /// Dropping it would cancel the call, which the member counts as a failure.
+    fn close(self) {
+        let mut receiver = self.receiver;
+        tokio::spawn(async move { timeout(MIN_TIMEOUT, receiver.bytes()).await.is_ok() });
+    }
+}
+
 /// Renews leases for one caller.
 pub struct LeaseKeeper {
     client: Client,
     resumption: parking_lot::Mutex<Resumption>,
+    /// The stream of the last renewal. For some seconds of its shutdown, etcd expires leases, and serves only open streams.
+    idle: parking_lot::Mutex<Option<KeepAliveStream>>,
     /// Held by the one renewal that keeps trying during an outage. The others wait for its success.
     retrying: tokio::sync::Mutex<()>,
 }
@@ -29,6 +61,7 @@ impl LeaseKeeper {
         LeaseKeeper {
             client: client.with_movable_streams(),
             resumption: parking_lot::Mutex::default(),
+            idle: parking_lot::Mutex::default(),
             retrying: tokio::sync::Mutex::default(),
         }
     }
@@ -58,6 +91,23 @@ impl LeaseKeeper {
     /// # Errors
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
     pub async fn renew(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
+        let (idle, sent) = (self.idle.lock().take(), Instant::now());
+        if let Some(mut stream) = idle
+            && let Ok(Some(response)) = timeout(MIN_TIMEOUT, stream.renew(&self.client, id)).await
+        {
+            self.keep_stream(stream);
+            return Ok((response, sent));
+        }
+        self.renew_on_new_stream(id).await
+    }
+
+    fn keep_stream(&self, stream: KeepAliveStream) {
+        if let Some(surplus) = self.idle.lock().replace(stream) {
+            surplus.close();
+        }
+    }
+
+    async fn renew_on_new_stream(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
         let (connections, mut limit) = (self.client.connections(), MIN_TIMEOUT);
         let mut retrying = None;
         loop {
@@ -66,8 +116,9 @@ impl LeaseKeeper {
                 continue;
             };
             let sent = Instant::now();
-            match timeout(limit, self.client.lease_keep_alive_once(id)).await {
-                Ok(Ok(response)) => {
+            match timeout(limit, KeepAliveStream::open(&self.client, id)).await {
+                Ok(Ok((stream, response))) => {
+                    self.keep_stream(stream);
                     self.resumption.lock().on_response();
                     return Ok((response, sent));
                 }
@@ -104,11 +155,8 @@ impl Client {
     /// # Errors
     /// The call's status.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let request = Encoded::message(&LeaseKeepAliveRequest { id });
-        let (_sender, mut receiver) = self.with_movable_streams().start_stream(path::LEASE_KEEP_ALIVE, request).await?;
-        let response = receiver.message().await?.ok_or_else(stream_ended)?;
-        // Dropping the receiver would cancel the call, which the member counts as a failure.
-        tokio::spawn(async move { timeout(MIN_TIMEOUT, receiver.bytes()).await.is_ok() });
+        let (stream, response) = KeepAliveStream::open(&self.with_movable_streams(), id).await?;
+        stream.close();
         Ok(response)
     }
 }

@@ -1,5 +1,6 @@
 //! Watches that resume after their stream fails, or after the client has left their member.
 
+mod read_ahead;
 mod set;
 mod table;
 #[cfg(test)]
@@ -11,6 +12,7 @@ use api::Status;
 use api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
 use crate::Client;
+pub use read_ahead::ReadAhead;
 pub use set::WatchSet;
 pub use table::{NO_WATCH, Ticket, Update, WatchKey};
 

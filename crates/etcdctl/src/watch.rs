@@ -9,6 +9,7 @@ use api::Error;
 use api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
+use client::internal::ReadAhead;
 use client::{Client, Watch};
 use compat::cobra::Command;
 use compat::errno;
@@ -113,12 +114,12 @@ async fn follow(
     spec: WatchSpec,
     mut progress_requests: mpsc::Receiver<()>,
 ) -> Result<(), Exit> {
-    let mut watch = Watch::new(&client.requiring_leader(), spec.request);
+    let mut watch = ReadAhead::start(Watch::new(&client.requiring_leader(), spec.request));
     loop {
         let response = tokio::select! {
             response = watch.next() => response,
             Some(()) = progress_requests.recv() => {
-                watch.request_progress().await;
+                watch.request_progress();
                 continue;
             }
         };

@@ -154,6 +154,9 @@ impl Watches {
     }
 
     async fn prepare_creation(&self, client: &Client, mut request: WatchCreateRequest) -> Result<Request, Status> {
+        if request.start_revision < 0 {
+            return Ok(Request::Reject(api::Error::Compacted.message().to_owned()));
+        }
         let WatchCreateRequest { key, range_end, .. } = &mut request;
         if key.is_empty() {
             *key = Bytes::from_static(&[0]);

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use api::Error;
 use api::pb::etcdserverpb as pb;
-use client::internal::LeaseKeeper;
+use client::internal::{LeaseKeeper, ReadAhead};
 use client::{Client, Watch};
 use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
 use testkit::member::{Member, Signal};
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
 use crate::peer_identity::add_request;
+use crate::proxy::{metric, wait_for_watchers};
 
 pub fn client_of(members: &[&Member]) -> Client {
     Client::new(client::Options {
@@ -269,4 +270,55 @@ async fn a_lock_call_at_a_frozen_member_fails_and_keeps_its_place() {
     assert_eq!(result.unwrap_err().code, api::Code::Unavailable);
     first.signal(Signal::CONT);
     assert!(tokio::time::timeout(Duration::from_secs(1), own_key.next()).await.is_err());
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_lock_call_at_a_member_without_a_quorum_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(dir.path(), None, &[("feature-gates", "StepAside=false")]);
+    cluster.put(0, "lock/holder", "").await;
+    let (first, second) = (cluster.members[0].as_ref().unwrap(), named_spec(dir.path(), 3).start());
+    let client = client_at_first(first, &second).await;
+    let request = api::pb::v3lockpb::LockRequest {
+        name: "lock".into(),
+        lease: 0,
+    };
+    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    let (result, ()) = tokio::join!(lock, async {
+        wait_for_watchers(first, 1.0).await;
+        (1..3).for_each(|index| cluster.freeze(index));
+    });
+    assert_eq!(result.unwrap_err().code, api::Code::Unavailable);
+}
+
+#[tokio::test]
+async fn renewals_reuse_their_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    let keeper = LeaseKeeper::new(&client_of(&[&member]));
+    for _ in 0..10 {
+        keeper.renew(7).await.unwrap();
+    }
+    let name = r#"grpc_server_started_total{grpc_method="LeaseKeepAlive",grpc_service="etcdserverpb.Lease",grpc_type="bidi_stream"}"#;
+    assert!(metric(&member.endpoint, "/metrics", name).unwrap() < 10.0);
+}
+
+#[tokio::test]
+async fn a_watch_that_reads_ahead_outlasts_a_compaction_while_its_consumer_is_busy() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).with(&["--unsafe-no-fsync"]).start();
+    let (client, value) = (client_of(&[&member]), "x".repeat(20_000));
+    let mut watch = ReadAhead::start(watch(&client, "k"));
+    wait_for_watchers(&member, 1.0).await;
+    let mut missing = 600;
+    for _ in 0..missing {
+        put(&client, "k", &value).await;
+    }
+    compact(&client, put(&client, "other", "").await).await;
+    while missing > 0 {
+        let response = in_time(watch.next()).await.unwrap();
+        assert!(!response.canceled);
+        missing -= response.events.len();
+    }
 }

@@ -62,13 +62,13 @@ async fn get(client: &Client, key: &'static str, serializable: bool) -> Vec<(Byt
 }
 
 /// The value of a metric without labels.
-fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
+pub fn metric(endpoint: &str, path: &str, name: &str) -> Option<f64> {
     let text = http(endpoint, &format!("GET {path} HTTP/1.1"))?;
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-async fn wait_for_watchers(member: &Member, count: f64) {
+pub async fn wait_for_watchers(member: &Member, count: f64) {
     let check = async || match metric(&member.endpoint, "/metrics", "etcd_debugging_mvcc_watcher_total") {
         found if found == Some(count) => Ok(()),
         found => Err(format!("the member has {found:?} watchers, not {count}")),

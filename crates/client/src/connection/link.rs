@@ -99,6 +99,18 @@ impl Link {
         while self.traffic(period).await != Traffic::Silent {}
     }
 
+    pub(crate) async fn leaderless_for(&self, period: Duration) {
+        let mut since = Instant::now();
+        loop {
+            if !self.probe(Probe::Leader).await.is_err_and(|error| error.is(Error::NoLeader)) {
+                since = Instant::now();
+            } else if since.elapsed() >= period {
+                return;
+            }
+            sleep(period / 4).await;
+        }
+    }
+
     /// Awaits a response that should be quick, and tells the monitor if it is not.
     pub(crate) async fn time<T, E>(&self, response: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let (mut response, mut wait) = (

@@ -8,6 +8,7 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
+use client::internal::ReadAhead;
 use client::tls::Files;
 use client::{Client, Watch};
 
@@ -164,7 +165,7 @@ impl Mirror {
             start_revision,
             ..WatchCreateRequest::default()
         };
-        let mut watch = Watch::new(&self.source, request);
+        let mut watch = ReadAhead::start(Watch::new(&self.source, request));
         loop {
             let response = match watch.next().await {
                 Ok(response) => response,

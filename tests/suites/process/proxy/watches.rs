@@ -30,6 +30,7 @@ async fn a_compacted_watch_keeps_its_id_and_takes_no_other_with_it() {
             .await
             .canceled
     );
+    assert!(stream.watch("new", -1).await.canceled);
     assert_eq!(stream.watch("new", 0).await.watch_id, 2 * PAIRS);
     for pair in 0..PAIRS {
         put(&direct, &format!("k{pair}"), "v").await;
