@@ -34,7 +34,7 @@ impl<'d> Download<'d> {
         Ok(Download { disk, config })
     }
 
-    /// Replays the backup, and lets the WALs bridge its unreadable segments. Also returns the directories with those WALs.
+    /// Replays the backup, and lets the directories bridge its unreadable segments. Also returns those whose WALs fit.
     fn replay(
         &self,
         selection: &Selection,
@@ -42,6 +42,11 @@ impl<'d> Download<'d> {
         logger: Logger,
     ) -> Result<(Plan, Vec<Assessment>), Failure> {
         let (disk, path, bridged) = (self.disk, self.config.db_path(), self.config.data_dir.join("bridged"));
+        let matched: Vec<&Assessment> = survivors
+            .iter()
+            .filter(|found| has_matched(disk, found, &selection.history))
+            .collect();
+        let alone = Plan::select(&matched);
         loop {
             selection.fetch_readable(disk, &path, logger)?;
             let fetched = Assessment::read(disk, &self.config).map_err(survivor::failure)?;
@@ -52,10 +57,12 @@ impl<'d> Download<'d> {
             let pool: Vec<&Assessment> = [&fetched].into_iter().chain(&wals).collect();
             let plan = Plan::select_from(&pool, |base| base.last.index > 0)
                 .ok_or_else(|| Failure::new("the backup's database is not usable"))?;
-            if plan.base.last.index >= selection.history.tip() || plan.committed() == plan.base.last.index {
+            let bridge = alone.as_ref().filter(|alone| alone.committed() > plan.committed()).unwrap_or(&plan);
+            if plan.base.last.index >= selection.history.tip() || bridge.committed() == plan.base.last.index {
                 return Ok((plan, wals));
             }
-            plan.build(disk, &bridged, plan.committed(), &mut |_| {})
+            bridge
+                .build(disk, &bridged, bridge.committed(), &mut |_| {})
                 .map_err(survivor::failure)?;
             disk.rename(&bridged, &path)
                 .map_err(|error| Failure::new(compat::errno::at_path("rename", &bridged, &error)))?;
@@ -85,10 +92,17 @@ pub(crate) fn recover(
     let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request)?);
     let catalog = Catalog::open(crate::backup::open(url, logger)?)?;
     let (selection, download) = (catalog.select(Until::Newest)?, Download::beside(disk, &output)?);
-    let (history, explain) = (&selection.history, |failure| alternatives(failure, &survivors));
+    let (history, ours) = (&selection.history, choice::same_cluster(&survivors));
+    let is_comparable = choice::cluster_id(&ours).is_none_or(|id| history.cluster() == Some(id.0));
+    let reach_without = if is_comparable {
+        Plan::select(&ours).map(|plan| plan.last.index)
+    } else {
+        None
+    };
+    let explain = |failure| alternatives(failure, reach_without);
     let (plan, wals) = download.replay(&selection, &survivors, logger).map_err(explain)?;
     let (last, tip) = (plan.last.index, history.tip());
-    if last < tip && Plan::select(&choice::same_cluster(&survivors)).is_some_and(|alone| alone.last.index > last) {
+    if last < tip && reach_without > Some(last) {
         return Err(explain(Failure::new(format!(
             "the backup is readable only up to Raft index {last}"
         ))));
@@ -143,7 +157,10 @@ fn loss(survivors: &[Assessment], wals: &[Assessment], last: u64, tip: u64) -> S
             found.committed.max(found.log.last.index),
         );
         if end > if is_used { last } else { 0 } {
-            text += &format!("Warning: {} may hold writes that this result lacks. Keep it.\n", dir.display());
+            text += &format!(
+                "Warning: the original files of {} may hold writes that this result lacks.\n",
+                dir.display()
+            );
         }
     }
     text + &report::missing_wals(survivors)
@@ -161,7 +178,11 @@ fn ancestry(
     let (ours, cluster) = (choice::same_cluster(survivors), history.cluster().map(ClusterId));
     let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
     let dirs = survivors.iter().map(|found| found.overview.config.data_dir.as_path());
-    let is_one_cluster = choice::cluster_id(&ours) == cluster && members.members.contains_key(&own.id);
+    let knows_all = earlier
+        .members
+        .keys()
+        .all(|id| members.members.contains_key(id) || members.removed.contains(id));
+    let is_one_cluster = knows_all && choice::cluster_id(&ours) == cluster && members.members.contains_key(&own.id);
     let former = earlier.members.values().find(|member| member.peer_urls == own.peer_urls);
     let (Some(former), false) = (former, is_one_cluster) else {
         return Ancestry::read(disk, of_backup, dirs);
@@ -187,15 +208,17 @@ fn wal_of(disk: &DynDisk, found: &Assessment, history: &History, fetched: &Asses
         ..found.clone()
     };
     let plan = Plan::select_from(&[fetched, &wal], |base| base.last.index > 0)?;
-    let has_matched = || {
-        let verified = State::load(disk, &found.overview.config.member_dir())
-            .ok()
-            .and_then(|state| state.verified?.name());
-        verified == Some(history.name) && !survivor::was_forced(disk, found)
-    };
     backup_check::has_last_segment(disk, history, &plan)
-        .unwrap_or_else(has_matched)
+        .unwrap_or_else(|| has_matched(disk, found, history))
         .then_some(wal)
+}
+
+/// Whether the directory's member has verified that `history` records its Raft log.
+fn has_matched(disk: &DynDisk, found: &Assessment, history: &History) -> bool {
+    let verified = State::load(disk, &found.overview.config.member_dir())
+        .ok()
+        .and_then(|state| state.verified?.name());
+    verified == Some(history.name) && !survivor::was_forced(disk, found)
 }
 
 /// A later cluster's history has other IDs, so the member of `--data-dir` is also matched by its peer URLs.
@@ -214,13 +237,11 @@ fn recovered_member(first: &Assessment, state: &cluster::State, options: &Option
     })
 }
 
-fn alternatives(failure: Failure, survivors: &[Assessment]) -> Failure {
+/// `reach_without` is the last index of a recovery without the backup.
+fn alternatives(failure: Failure, reach_without: Option<u64>) -> Failure {
     let mut advice = "etcdutl snapshot restore can restore the backup alone, also up to an earlier point".to_owned();
-    if let Some(plan) = Plan::select(&choice::same_cluster(survivors)) {
-        advice += &format!(
-            ". Unless that gets past Raft index {}, use --ignore-backup instead of --from-backup",
-            plan.last.index
-        );
+    if let Some(index) = reach_without {
+        advice += &format!(". Unless that gets past Raft index {index}, use --ignore-backup instead of --from-backup");
     }
     let earlier = failure.advice.as_ref().map_or(String::new(), |earlier| format!("{earlier}.\n"));
     failure.advise(earlier + &advice)

@@ -1,6 +1,7 @@
 //! `etcdutl recover` on a directory whose backup has gone on without it.
 
 use super::*;
+use crate::client_failover::client_of;
 
 fn listed_histories(refusal: &str) -> Vec<&str> {
     refusal
@@ -159,11 +160,15 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
     let member = write(&fixture.spec, 0).await;
     // A forced start is recorded only if it abandons a member.
     let learner = crate::peer_identity::add_request(testkit::ports::free_port(), true);
-    crate::client_failover::client_of(&[&member]).member_add(&learner).await.unwrap();
+    client_of(&[&member]).member_add(&learner).await.unwrap();
     back_up(&member).await;
     assert!(member.terminate().success());
     copy(&fixture.spec.data, &early);
     let member = write(&fixture.spec, 20).await;
+    // Entries without a revision keep the revisions alone from telling the histories apart.
+    for _ in 0..10 {
+        client_of(&[&member]).auth_status(&Default::default()).await.unwrap();
+    }
     back_up(&member).await;
     assert!(member.terminate().success());
 
@@ -203,7 +208,7 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
     }
     fs::remove_dir_all(recreated.join("member/wal")).unwrap();
     for (dir, reason) in [
-        (restored, "Warning: "),
+        (restored, "restored or forced"),
         (forced, "restored or forced"),
         (recreated, "only a lower revision"),
     ] {
@@ -313,7 +318,7 @@ async fn old_members_stop_for_a_recovery_from_the_backup() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_wal_bridges_a_corrupt_segment_of_the_backup() {
+async fn a_directory_bridges_a_corrupt_segment_of_the_backup() {
     let fixture = BackupMember::new(&[]);
     let (member, early) = (fixture.spec.start(), fixture.dir.path().join("early"));
     back_up(&member).await;
@@ -329,6 +334,11 @@ async fn a_wal_bridges_a_corrupt_segment_of_the_backup() {
     let dir = Path::new(fixture.url.trim_start_matches("file://")).join(history.name.to_string());
     fs::write(dir.join(&history.last_segment().unwrap().file), "corrupt").unwrap();
     assert!(fixture.restored_revision(&fixture.url).is_err());
-    follow(&dry_run(&fixture.url, &early), "");
-    assert_eq!(hashkv(&disk(), &early.join("member/snap/db"), 0).unwrap().revision, last);
+    for (name, lost) in [("only-database", "member/wal"), ("only-wal", "member/snap")] {
+        let data = fixture.dir.path().join(name);
+        copy(&early, &data);
+        fs::remove_dir_all(data.join(lost)).unwrap();
+        follow(&dry_run(&fixture.url, &data), "");
+        assert_eq!(hashkv(&disk(), &data.join("member/snap/db"), 0).unwrap().revision, last, "{name}");
+    }
 }
