@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use api::{Code, Status};
 use http2::Encoded;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::Probe;
@@ -52,6 +53,7 @@ pub struct LeaseKeeper {
     resumption: parking_lot::Mutex<Resumption>,
     /// The stream of the last renewal. For some seconds of its shutdown, etcd expires leases, and serves only open streams.
     idle: parking_lot::Mutex<Option<KeepAliveStream>>,
+    became_idle: Notify,
     /// Held by the one renewal that keeps trying during an outage. The others wait for its success.
     retrying: tokio::sync::Mutex<()>,
 }
@@ -62,6 +64,7 @@ impl LeaseKeeper {
             client: client.with_movable_streams(),
             resumption: parking_lot::Mutex::default(),
             idle: parking_lot::Mutex::default(),
+            became_idle: Notify::new(),
             retrying: tokio::sync::Mutex::default(),
         }
     }
@@ -91,20 +94,37 @@ impl LeaseKeeper {
     /// # Errors
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
     pub async fn renew(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
-        let (idle, sent) = (self.idle.lock().take(), Instant::now());
-        if let Some(mut stream) = idle
-            && let Ok(Some(response)) = timeout(MIN_TIMEOUT, stream.renew(&self.client, id)).await
-        {
-            self.keep_stream(stream);
-            return Ok((response, sent));
+        if let Some(renewal) = self.renew_on_idle_stream(id).await {
+            return Ok(renewal);
         }
-        self.renew_on_new_stream(id).await
+        // If no new stream opens, concurrent renewals take turns on the open one.
+        let in_turn = async {
+            sleep(MIN_TIMEOUT / 2).await;
+            loop {
+                match self.renew_on_idle_stream(id).await {
+                    Some(renewal) => return renewal,
+                    None => self.became_idle.notified().await,
+                }
+            }
+        };
+        tokio::select! {
+            result = self.renew_on_new_stream(id) => result,
+            renewal = in_turn => Ok(renewal),
+        }
+    }
+
+    async fn renew_on_idle_stream(&self, id: i64) -> Option<(LeaseKeepAliveResponse, Instant)> {
+        let (mut stream, sent) = (self.idle.lock().take()?, Instant::now());
+        let response = timeout(MIN_TIMEOUT, stream.renew(&self.client, id)).await.ok()??;
+        self.keep_stream(stream);
+        Some((response, sent))
     }
 
     fn keep_stream(&self, stream: KeepAliveStream) {
         if let Some(surplus) = self.idle.lock().replace(stream) {
             surplus.close();
         }
+        self.became_idle.notify_one();
     }
 
     async fn renew_on_new_stream(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
