@@ -136,7 +136,13 @@ impl Histories {
         if ahead.snapshots.is_empty() {
             return (Verdict::Unusable, text);
         }
-        let summary = summary(ahead);
+        let mut summary = summary(ahead);
+        if ahead.restorable() < Some(ahead.tip()) {
+            summary += &format!(
+                ", and up to revision {} if these directories can fill its gaps",
+                ahead.highest_revision()
+            );
+        }
         (Verdict::Ahead { url, summary }, text)
     }
 
@@ -178,8 +184,8 @@ impl Histories {
                 "a cluster was restored or recovered from this one, and these directories hold writes that it lacks",
             );
         }
-        if ends_before(ahead, plan) {
-            return Some("the backup has entries that these directories lack, but restores only a lower revision");
+        if ahead.highest_revision() < plan.base.revision {
+            return Some("the backup has entries that these directories lack, but reaches only a lower revision");
         }
         let is_restored = self.verified.is_none() && ours.iter().any(|found| found.overview.log.is_restored);
         (is_restored || ours.iter().any(|found| was_forced(disk, found)))
@@ -193,11 +199,6 @@ fn branch_point(history: &History, own: &[History]) -> Option<u64> {
         return None;
     }
     own.iter().filter_map(|own| history.link_to(own.name)).map(|link| link.index).max()
-}
-
-/// Whether a restore would lose writes that the database has.
-fn ends_before(history: &History, plan: &Plan) -> bool {
-    matches!(end(history), Some((_, Some(revision))) if revision < plan.base.revision)
 }
 
 /// Whether it has more revisions than the directories' Raft log could have produced. An entry creates at most one.

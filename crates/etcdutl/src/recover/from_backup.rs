@@ -7,6 +7,7 @@ use std::path::Path;
 use api::ClusterId;
 use backup::History;
 use backup::state::{Bookmark, State};
+use compat::zap::{Level, field};
 use member::bootstrap::Config;
 use member::cluster::{self, Member};
 use member::internal::assessment::{Assessment, Plan, unused_path};
@@ -47,8 +48,19 @@ impl<'d> Download<'d> {
             .filter(|found| has_matched(disk, found, &selection.history))
             .collect();
         let alone = Plan::select(&matched);
+        let continue_from = |plan: &Plan| {
+            plan.build(disk, &bridged, plan.committed(), &mut |_| {})
+                .map_err(survivor::failure)?;
+            disk.rename(&bridged, &path)
+                .map_err(|error| Failure::new(compat::errno::at_path("rename", &bridged, &error)))?;
+            selection.fetch_readable(disk, &path, logger)
+        };
+        // The directories can also stand in for a corrupt snapshot. Any other failure recurs with the segments.
+        if let Err(failure) = selection.fetch_readable(disk, &path, logger) {
+            logger(Level::Warn, "the backup alone is not usable", &[field("problem", &failure.text)]);
+            continue_from(alone.as_ref().ok_or(failure)?)?;
+        }
         loop {
-            selection.fetch_readable(disk, &path, logger)?;
             let fetched = Assessment::read(disk, &self.config).map_err(survivor::failure)?;
             let wals: Vec<Assessment> = survivors
                 .iter()
@@ -61,11 +73,7 @@ impl<'d> Download<'d> {
             if plan.base.last.index >= selection.history.tip() || bridge.committed() == plan.base.last.index {
                 return Ok((plan, wals));
             }
-            bridge
-                .build(disk, &bridged, bridge.committed(), &mut |_| {})
-                .map_err(survivor::failure)?;
-            disk.rename(&bridged, &path)
-                .map_err(|error| Failure::new(compat::errno::at_path("rename", &bridged, &error)))?;
+            continue_from(bridge)?;
         }
     }
 }

@@ -253,6 +253,8 @@ fn recovered_member<'a>(
     let has_base =
         |found: &&&Assessment| plan.is_some_and(|plan| plan.owner.data_dir == found.overview.config.data_dir);
     let own = former.map(|former| known(former.id()).unwrap_or(former));
+    // The directory may be from before its member was replaced.
+    let own = own.map(|own| state.members.values().find(|it| it.peer_urls == own.peer_urls).unwrap_or(own));
     own.or_else(|| known(found.iter().find(has_base)?.overview.member()?))
         .or_else(|| state.members.values().next())
 }

@@ -69,7 +69,12 @@ impl Observer<'_> {
         }
         let lineage = lineage.filter(|lineage| lineage.describes(found.cluster_id, responder));
         let mut predecessors = lineage.into_iter().flat_map(|lineage| &lineage.predecessors);
-        if predecessors.any(|it| it.member == voter.0 && it.is(self.cluster, &self.members)) {
+        // The host may have been recovered from the data that it had before its member was replaced.
+        let has_run = self.members.iter().any(|it| it.id() == *voter && it.is_started());
+        let was_replaced = |id: u64| has_run && self.members.iter().all(|it| it.id != id);
+        if predecessors
+            .any(|it| (it.member == voter.0 || was_replaced(it.member)) && it.is(self.cluster, &self.members))
+        {
             return true;
         }
         // etcd and earlier releases record no lineage. Their forced member keeps both IDs, and has removed all others.

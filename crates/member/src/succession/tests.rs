@@ -228,3 +228,11 @@ fn a_superseded_member_stays_down_until_it_is_forced_or_emptied() {
     assert!(files.before_start(&config).is_ok());
     assert_eq!(files.lineage().unwrap(), None);
 }
+
+#[test]
+fn data_from_before_a_replacement_stops_the_old_members_only_if_the_new_voter_has_run() {
+    for (former, name, stops) in [(21, "m1", true), (21, "", false), (3, "m1", false)] {
+        let change = |it: &mut Meeting| (it.latest().member, it.members[0].name) = (former, name.to_owned());
+        assert_eq!(recovered().stops_if(change), stops);
+    }
+}

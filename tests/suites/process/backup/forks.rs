@@ -334,7 +334,15 @@ async fn a_directory_bridges_a_corrupt_segment_of_the_backup() {
     let dir = Path::new(fixture.url.trim_start_matches("file://")).join(history.name.to_string());
     fs::write(dir.join(&history.last_segment().unwrap().file), "corrupt").unwrap();
     assert!(fixture.restored_revision(&fixture.url).is_err());
-    for (name, lost) in [("only-database", "member/wal"), ("only-wal", "member/snap")] {
+    for (name, lost) in [
+        ("only-database", "member/wal"),
+        ("only-wal", "member/snap"),
+        ("no-snapshot", "member/wal"),
+    ] {
+        if name == "no-snapshot" {
+            fs::remove_file(dir.join(&history.last_segment().unwrap().file)).unwrap();
+            fs::write(dir.join(&history.snapshots[0].file), "corrupt").unwrap();
+        }
         let data = fixture.dir.path().join(name);
         copy(&early, &data);
         fs::remove_dir_all(data.join(lost)).unwrap();
