@@ -62,7 +62,7 @@ impl Client {
     }
 
     /// Returns `None` if the call `may_move`, and the client leaves `link` first. Any other call waits for its member.
-    pub(crate) async fn await_response<T, E>(
+    async fn await_response<T, E>(
         &self,
         link: &Link,
         path: &str,

@@ -1,71 +1,77 @@
-//! Keeps leases alive through outages. A stream carries one renewal at a time, so each can be repeated on its own.
+//! Keeps leases alive through outages.
+//!
+//! Renewals share one open stream. If that stalls, they are also sent on a second one, because a member may have
+//! forwarded them to a leader that has failed. The stream that responds first stays. No timeout ends the older one: it
+//! may only be slow, and etcd serves no new stream while it shuts down, although it still expires leases.
 
+use std::collections::VecDeque;
+use std::future::pending;
 use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use api::{Code, Status};
 use http2::Encoded;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::channel::is_stale_token;
 use crate::connection::Probe;
 use crate::failover::{REOPEN_DELAY, Resumption, stream_ended};
 use crate::{Client, Receiver, Sender, path};
 
-/// A renewal is repeated after this long, because a member may have forwarded it to a leader that has failed. The time
-/// doubles up to `MAX_TIMEOUT`.
-const MIN_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_TIMEOUT: Duration = Duration::from_secs(8);
+/// A stream without a response for this long has stalled. The time doubles with each further stream.
+const MIN_STALL: Duration = Duration::from_secs(1);
+const MAX_STALL: Duration = Duration::from_secs(4);
 
-struct KeepAliveStream {
-    sender: Option<Sender<()>>,
+struct Stream {
+    sender: Sender<LeaseKeepAliveRequest>,
     receiver: Receiver<LeaseKeepAliveResponse>,
+    opened_at: Instant,
 }
 
-impl KeepAliveStream {
-    async fn open(client: &Client, id: i64) -> Result<(KeepAliveStream, LeaseKeepAliveResponse), Status> {
-        let request = Encoded::message(&LeaseKeepAliveRequest { id });
-        let (sender, mut receiver) = client.start_stream(path::LEASE_KEEP_ALIVE, request).await?;
-        let response = receiver.message().await?.ok_or_else(stream_ended)?;
-        Ok((KeepAliveStream { sender, receiver }, response))
+impl Stream {
+    fn send(&self, id: i64) {
+        self.sender.queue(Encoded::message(&LeaseKeepAliveRequest { id }));
     }
+}
 
-    /// Returns `None` after any failure, because a new stream may have another member and another token.
-    async fn renew(&mut self, client: &Client, id: i64) -> Option<LeaseKeepAliveResponse> {
-        self.sender.as_ref()?.queue(Encoded::message(&LeaseKeepAliveRequest { id }));
-        let link = self.receiver.link.clone();
-        client
-            .await_response(&link, path::LEASE_KEEP_ALIVE, true, self.receiver.message())
-            .await
-            .ok()??
-    }
-
-    /// Dropping it would cancel the call, which the member counts as a failure.
-    fn close(self) {
-        let mut receiver = self.receiver;
-        tokio::spawn(async move { timeout(MIN_TIMEOUT, receiver.bytes()).await.is_ok() });
+async fn receive(stream: Option<&mut Stream>) -> Result<LeaseKeepAliveResponse, Status> {
+    let Some(stream) = stream else { return pending().await };
+    let link = stream.receiver.link.clone();
+    tokio::select! {
+        biased;
+        response = stream.receiver.message() => response?.ok_or_else(stream_ended),
+        () = link.left() => Err(stream_ended()),
     }
 }
 
 /// Renews leases for one caller.
 pub struct LeaseKeeper {
     client: Client,
-    resumption: parking_lot::Mutex<Resumption>,
-    /// The stream of the last renewal. For some seconds of its shutdown, etcd expires leases, and serves only open streams.
-    idle: parking_lot::Mutex<Option<KeepAliveStream>>,
-    became_idle: Notify,
-    /// Held by the one renewal that keeps trying during an outage. The others wait for its success.
-    retrying: tokio::sync::Mutex<()>,
+    /// The lease and the time of each request without a response. Every stream has been sent exactly these.
+    unanswered: VecDeque<(i64, Instant)>,
+    /// At most two, the oldest first.
+    streams: Vec<Stream>,
+    /// A task, so that it survives a cancelled [`LeaseKeeper::next`].
+    opening: JoinSet<Result<Stream, Status>>,
+    waiting_since: Instant,
+    stall: Duration,
+    resumption: Resumption,
+    /// Token rejections since the last response.
+    rejections: u32,
 }
 
 impl LeaseKeeper {
     pub fn new(client: &Client) -> LeaseKeeper {
         LeaseKeeper {
             client: client.with_movable_streams(),
-            resumption: parking_lot::Mutex::default(),
-            idle: parking_lot::Mutex::default(),
-            became_idle: Notify::new(),
-            retrying: tokio::sync::Mutex::default(),
+            unanswered: VecDeque::new(),
+            streams: Vec::new(),
+            opening: JoinSet::new(),
+            waiting_since: Instant::now(),
+            stall: MIN_STALL,
+            resumption: Resumption::default(),
+            rejections: 0,
         }
     }
 
@@ -73,99 +79,137 @@ impl LeaseKeeper {
     /// response, and the earliest time at which the lease can then expire.
     ///
     /// # Errors
-    /// As [`LeaseKeeper::renew`].
+    /// As [`LeaseKeeper::next`].
     pub async fn keep(
-        &self,
+        mut self,
         id: i64,
         mut on_renewal: impl FnMut(&LeaseKeepAliveResponse, Instant) -> bool,
     ) -> Result<(), Status> {
         loop {
-            let (response, sent) = self.renew(id).await?;
+            self.renew(id);
+            let (response, sent) = self.next().await?;
             let ttl = Duration::from_secs(response.ttl.unsigned_abs());
             if response.ttl <= 0 || !on_renewal(&response, sent + ttl) {
                 return Ok(());
             }
-            sleep(ttl / 3).await;
+            sleep_until(sent + ttl / 3).await;
         }
     }
 
-    /// Tries until a member responds. Also returns the time at which the successful attempt began.
+    /// Requests one renewal, whose response [`LeaseKeeper::next`] returns.
+    pub fn renew(&mut self, id: i64) {
+        if self.unanswered.is_empty() {
+            self.waiting_since = Instant::now();
+        }
+        self.unanswered.push_back((id, Instant::now()));
+        self.streams.iter().for_each(|stream| stream.send(id));
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.unanswered.len()
+    }
+
+    /// Tries until a member responds. Also returns the time at which that request was sent. Cancel safe.
     ///
     /// # Errors
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
-    pub async fn renew(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
-        if let Some(renewal) = self.renew_on_idle_stream(id).await {
-            return Ok(renewal);
-        }
-        // If no new stream opens, concurrent renewals take turns on the open one.
-        let in_turn = async {
-            sleep(MIN_TIMEOUT / 2).await;
-            loop {
-                match self.renew_on_idle_stream(id).await {
-                    Some(renewal) => return renewal,
-                    None => self.became_idle.notified().await,
-                }
-            }
-        };
-        tokio::select! {
-            result = self.renew_on_new_stream(id) => result,
-            renewal = in_turn => Ok(renewal),
-        }
-    }
-
-    async fn renew_on_idle_stream(&self, id: i64) -> Option<(LeaseKeepAliveResponse, Instant)> {
-        let (mut stream, sent) = (self.idle.lock().take()?, Instant::now());
-        let response = timeout(MIN_TIMEOUT, stream.renew(&self.client, id)).await.ok()??;
-        self.keep_stream(stream);
-        Some((response, sent))
-    }
-
-    fn keep_stream(&self, stream: KeepAliveStream) {
-        if let Some(surplus) = self.idle.lock().replace(stream) {
-            surplus.close();
-        }
-        self.became_idle.notify_one();
-    }
-
-    async fn renew_on_new_stream(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
-        let (connections, mut limit) = (self.client.connections(), MIN_TIMEOUT);
-        let mut retrying = None;
+    pub async fn next(&mut self) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
         loop {
-            let Ok(link) = connections.get(None).await else {
-                sleep(REOPEN_DELAY).await;
-                continue;
-            };
-            let sent = Instant::now();
-            match timeout(limit, KeepAliveStream::open(&self.client, id)).await {
-                Ok(Ok((stream, response))) => {
-                    self.keep_stream(stream);
-                    self.resumption.lock().on_response();
-                    return Ok((response, sent));
-                }
-                Ok(Err(error)) => {
-                    // Giving up loses the lease, so an overload or an unexplained error is no reason for that.
-                    if !matches!(
-                        error.code,
-                        Code::Unknown | Code::DeadlineExceeded | Code::ResourceExhausted | Code::DataLoss
-                    ) {
-                        self.resumption.lock().on_error(&self.client, Some(&link), error)?;
-                    }
-                    sleep(REOPEN_DELAY).await;
-                }
-                Err(_) => {
-                    // Renewals reach the leader on a connection of their own, which no probe tests.
-                    if retrying.is_some() && matches!(timeout(MIN_TIMEOUT, link.probe(Probe::Quorum)).await, Ok(Ok(())))
-                    {
-                        connections.reject(Some(&link));
-                    }
-                    limit = MAX_TIMEOUT.min(2 * limit);
-                }
+            if self.streams.is_empty() {
+                self.open(Duration::ZERO);
             }
-            retrying = retrying.or_else(|| self.retrying.try_lock().ok());
-            if retrying.is_none() {
-                drop(self.retrying.lock().await);
+            let (can_stall, mut streams) = (self.can_open(), self.streams.iter_mut());
+            let (index, received) = tokio::select! {
+                received = receive(streams.next()) => (0, received),
+                received = receive(streams.next()) => (1, received),
+                Some(opened) = self.opening.join_next() => {
+                    self.on_opened(opened.unwrap_or_else(|_| Err(stream_ended())))?;
+                    continue;
+                }
+                () = sleep_until(self.waiting_since + self.stall), if can_stall => {
+                    self.open(Duration::ZERO);
+                    self.stall = MAX_STALL.min(2 * self.stall);
+                    continue;
+                }
+            };
+            let stream = self.streams.remove(index);
+            match received {
+                Ok(response) => {
+                    if let Some(sent) = self.on_response(stream, response.id) {
+                        return Ok((response, sent));
+                    }
+                }
+                Err(error) => self.on_error(Some(&stream), error)?,
             }
         }
+    }
+
+    fn can_open(&self) -> bool {
+        self.opening.is_empty() && !self.unanswered.is_empty()
+    }
+
+    fn open(&mut self, delay: Duration) {
+        if !self.can_open() {
+            return;
+        }
+        let (client, has_stalled_twice) = (self.client.clone(), self.streams.len() > 1);
+        let stalled = self.streams.last().map(|stream| stream.receiver.link.clone());
+        self.opening.spawn(async move {
+            sleep(delay).await;
+            if let Some(link) = stalled {
+                link.suspect();
+                // Renewals reach the leader on a connection of their own, which no probe tests.
+                if has_stalled_twice && matches!(timeout(MIN_STALL, link.probe(Probe::Quorum)).await, Ok(Ok(()))) {
+                    client.connections().reject(Some(&link));
+                }
+            }
+            let (sender, receiver) = client.lease_keep_alive().await?;
+            Ok(Stream {
+                sender,
+                receiver,
+                opened_at: Instant::now(),
+            })
+        });
+    }
+
+    fn on_opened(&mut self, opened: Result<Stream, Status>) -> Result<(), Status> {
+        let stream = match opened {
+            Ok(stream) => stream,
+            Err(error) => return self.on_error(None, error),
+        };
+        self.unanswered.iter().for_each(|(id, _)| stream.send(*id));
+        self.streams.truncate(1);
+        self.streams.push(stream);
+        self.waiting_since = Instant::now();
+        Ok(())
+    }
+
+    /// Returns when the request was sent, unless there was none.
+    fn on_response(&mut self, stream: Stream, id: i64) -> Option<Instant> {
+        let opened_at = stream.opened_at;
+        (self.streams, self.opening) = (vec![stream], JoinSet::new());
+        (self.waiting_since, self.stall, self.rejections) = (Instant::now(), MIN_STALL, 0);
+        self.resumption.on_response();
+        let position = self.unanswered.iter().position(|(lease, _)| *lease == id)?;
+        self.unanswered
+            .remove(position)
+            .map(|(_, requested_at)| requested_at.max(opened_at))
+    }
+
+    fn on_error(&mut self, stream: Option<&Stream>, error: Status) -> Result<(), Status> {
+        let is_rejected = is_stale_token(&error.message);
+        self.rejections += u32::from(is_rejected);
+        // Giving up loses the lease, so an overload or an unexplained error is no reason for that.
+        let is_transient = matches!(
+            error.code,
+            Code::Unknown | Code::DeadlineExceeded | Code::ResourceExhausted | Code::DataLoss
+        );
+        if !(is_transient || (is_rejected && self.client.may_log_in(self.rejections))) {
+            self.resumption
+                .on_error(&self.client, stream.map(|stream| &stream.receiver.link), error)?;
+        }
+        self.open(REOPEN_DELAY);
+        Ok(())
     }
 }
 
@@ -175,8 +219,8 @@ impl Client {
     /// # Errors
     /// The call's status.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let (stream, response) = KeepAliveStream::open(&self.with_movable_streams(), id).await?;
-        stream.close();
-        Ok(response)
+        let request = Encoded::message(&LeaseKeepAliveRequest { id });
+        let (_sender, mut receiver) = self.with_movable_streams().start_stream(path::LEASE_KEEP_ALIVE, request).await?;
+        receiver.message().await?.ok_or_else(stream_ended)
     }
 }

@@ -4,6 +4,8 @@
 //! Each candidate puts its own key under the name, attached to a lease. The key with the lowest create revision holds
 //! the lock or leads. Every other candidate waits for the deletion of its predecessor's key.
 
+use std::collections::VecDeque;
+
 use api::Status;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -156,6 +158,8 @@ pub struct Observer {
     prefix: Bytes,
     /// A watch of the leader's key, for a new proposal or its deletion.
     leader: Option<Watch>,
+    /// One watch response can have several.
+    proposals: VecDeque<KeyValue>,
 }
 
 impl Observer {
@@ -164,6 +168,7 @@ impl Observer {
             client: client.clone(),
             prefix: prefix(name),
             leader: None,
+            proposals: VecDeque::new(),
         }
     }
 
@@ -173,6 +178,9 @@ impl Observer {
     /// A request failed.
     pub async fn next(&mut self) -> Result<KeyValue, Status> {
         loop {
+            if let Some(proposal) = self.proposals.pop_front() {
+                return Ok(proposal);
+            }
             let Some(watch) = &mut self.leader else {
                 return self.find_leader().await;
             };
@@ -180,9 +188,9 @@ impl Observer {
             let deleted = response.events.iter().any(|event| event.r#type == i32::from(EventType::Delete));
             if deleted || response.canceled {
                 self.leader = None;
-            } else if let Some(kv) = response.events.into_iter().next_back().and_then(|event| event.kv) {
-                return Ok(kv);
             }
+            let puts = response.events.into_iter().take_while(|event| event.r#type() == EventType::Put);
+            self.proposals.extend(puts.filter_map(|event| event.kv));
         }
     }
 

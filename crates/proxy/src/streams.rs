@@ -5,14 +5,13 @@ use api::pb::etcdserverpb::LeaseKeepAliveRequest;
 use bytes::Bytes;
 use client::Client;
 use client::internal::{LeaseKeeper, Observation};
-use futures_util::stream::{FuturesOrdered, StreamExt};
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Status};
 use prost::Message;
 
 use super::upstream::{Upstream, malformed, namespace_status, path, to_grpc_status};
 
 /// A keep-alive stream reads no further request while this many renewals are in flight.
-const MAX_RENEWALS: usize = 256;
+const MAX_RENEWALS: usize = 4096;
 
 pub async fn serve(
     upstream: &Upstream,
@@ -48,30 +47,17 @@ async fn send(responses: &MessageSender, message: Encoded) -> Result<(), Status>
 
 /// Renews a lease only when the client asks, so that it expires with its client.
 async fn keep_alive(client: &Client, mut requests: MessageReceiver, responses: &MessageSender) -> Result<(), Status> {
-    let keeper = LeaseKeeper::new(client);
-    let (mut renewals, mut is_receiving) = (FuturesOrdered::new(), true);
-    loop {
+    let (mut keeper, mut is_receiving) = (LeaseKeeper::new(client), true);
+    while is_receiving || keeper.in_flight() > 0 {
         tokio::select! {
-            request = requests.message(), if is_receiving && renewals.len() < MAX_RENEWALS => match request? {
-                Some(message) => {
-                    let request = LeaseKeepAliveRequest::decode(message).map_err(malformed)?;
-                    renewals.push_back(keeper.renew(request.id));
-                }
+            request = requests.message(), if is_receiving && keeper.in_flight() < MAX_RENEWALS => match request? {
+                Some(message) => keeper.renew(LeaseKeepAliveRequest::decode(message).map_err(malformed)?.id),
                 None => is_receiving = false,
             },
-            Some(renewal) = renewals.next() => {
-                // A renewal may hold the turn to connect for all clients, so none may wait for this one to read.
-                let mut done = vec![renewal];
-                while !responses.is_ready() && let Some(renewal) = renewals.next().await {
-                    done.push(renewal);
-                }
-                for renewal in done {
-                    send(responses, Encoded::message(&renewal.map_err(to_grpc_status)?.0)).await?;
-                }
-            }
-            else => return Ok(()),
+            renewal = keeper.next() => send(responses, Encoded::message(&renewal.map_err(to_grpc_status)?.0)).await?,
         }
     }
+    Ok(())
 }
 
 async fn observe(client: &Client, request: Bytes, responses: &MessageSender) -> Result<(), Status> {

@@ -208,7 +208,9 @@ async fn every_kind_of_call_leaves_a_learner() {
             .unwrap()
             .is_some()
     );
-    assert_eq!(in_time(LeaseKeeper::new(&client().await).renew(7)).await.unwrap().0.ttl, 600);
+    let mut keeper = LeaseKeeper::new(&client().await);
+    keeper.renew(7);
+    assert_eq!(in_time(keeper.next()).await.unwrap().0.ttl, 600);
 }
 
 #[tokio::test]
@@ -293,15 +295,25 @@ async fn a_lock_call_at_a_member_without_a_quorum_fails() {
 }
 
 #[tokio::test]
-async fn renewals_reuse_their_stream() {
+async fn renewals_get_one_response_each_although_a_stall_repeats_them() {
     let dir = tempfile::tempdir().unwrap();
     let member = named_spec(dir.path(), 0).start();
-    let keeper = LeaseKeeper::new(&client_of(&[&member]));
-    for _ in 0..10 {
-        keeper.renew(7).await.unwrap();
+    let client = client_of(&[&member]);
+    client.connect().await.unwrap();
+    let mut keeper = LeaseKeeper::new(&client);
+    member.freeze();
+    (1..=3).for_each(|id| keeper.renew(id));
+    assert!(tokio::time::timeout(Duration::from_secs(2), keeper.next()).await.is_err());
+    member.signal(Signal::CONT);
+    for id in 1..=3 {
+        assert_eq!(in_time(keeper.next()).await.unwrap().0.id, id);
     }
+    // A leftover response would say that the lease does not exist.
+    client.lease_grant(&pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
+    keeper.renew(1);
+    assert_eq!(in_time(keeper.next()).await.unwrap().0.ttl, 600);
     let name = r#"grpc_server_started_total{grpc_method="LeaseKeepAlive",grpc_service="etcdserverpb.Lease",grpc_type="bidi_stream"}"#;
-    assert!(metric(&member.endpoint, "/metrics", name).unwrap() < 10.0);
+    assert!(metric(&member.endpoint, "/metrics", name).unwrap() >= 2.0);
 }
 
 #[tokio::test]

@@ -61,6 +61,11 @@ impl Link {
         self.is_left.send_replace(true);
     }
 
+    /// Makes the monitor check for a quorum.
+    pub(crate) fn suspect(&self) {
+        self.suspicion.notify_one();
+    }
+
     /// Completes once new calls use another connection. This one stays open until its calls have ended.
     pub(crate) async fn left(&self) {
         // `self` owns the sender, so the wait cannot fail.
@@ -174,7 +179,7 @@ struct Wait<'l> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         if self.since.is_some_and(|since| since.elapsed() >= ABANDONED) {
-            self.link.suspicion.notify_one();
+            self.link.suspect();
         }
     }
 }
