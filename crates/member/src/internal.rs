@@ -38,3 +38,7 @@ pub mod shadow {
 pub mod succession {
     pub use crate::succession::*;
 }
+
+pub mod pacing {
+    pub use crate::maintenance::pacing::*;
+}

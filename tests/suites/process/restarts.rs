@@ -112,3 +112,28 @@ async fn members_that_were_killed_before_their_first_entry_start_again() {
     cluster.put(0, "first", "1").await;
     assert_eq!(cluster.get(2, "first", false).await.as_deref(), Some("1"));
 }
+
+#[tokio::test]
+async fn near_the_quota_a_backlog_is_committed_in_small_parts_during_a_compaction() {
+    use crate::client_failover::{client_of, compact, put};
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = [("quota-backend-bytes", "100000000"), ("backend-batch-interval", "10s")];
+    let mut cluster = Cluster::start_with(dir.path(), None, &flags);
+    cluster.put(2, "first", "v").await;
+    cluster.kill(2);
+    cluster.put(0, "first", "v").await;
+    let client = client_of(&[cluster.members[0].as_ref().unwrap()]);
+    for _ in 0..2 {
+        compact(&client, put(&client, "first", "v").await).await;
+    }
+    for _ in 0..50 {
+        put(&client, "large", &"x".repeat(100_000)).await;
+    }
+    let unfinished = "compactAfterAcquiredBatchTxLock=sleep(600000)";
+    cluster.specs[2].environment.push(("GOFAIL_FAILPOINTS".into(), unfinished.into()));
+    cluster.restart(2);
+    cluster.put(2, "last", "v").await;
+    let endpoint = &cluster.members[2].as_ref().unwrap().endpoint;
+    let commits = crate::proxy::metric(endpoint, "/metrics", "etcd_disk_backend_commit_duration_seconds_count");
+    assert!(commits >= Some(25.0), "{commits:?}");
+}

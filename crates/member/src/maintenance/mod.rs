@@ -5,5 +5,6 @@ pub mod commits;
 pub mod compaction;
 pub mod corruption;
 pub mod defrag;
+pub(crate) mod pacing;
 pub(crate) mod recheck;
 pub mod scrub;

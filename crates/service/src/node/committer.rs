@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::{Code, Error, Status};
 use crossbeam_channel::Sender;
+use member::internal::pacing;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -74,6 +75,15 @@ impl Node {
     /// Whether the applier has to wait for the database file.
     pub(crate) fn is_database_behind(&self) -> bool {
         self.backend().is_behind() || self.backend().pending_bytes() as u64 >= host::memory_budget(MAX_PENDING_BYTES)
+    }
+
+    pub(crate) fn must_commit_before_applying(&self) -> bool {
+        let is_full = pacing::is_commit_full(self.backend().pending_bytes(), *self.compactions.borrow());
+        self.is_database_behind() || (is_full && self.is_near_quota())
+    }
+
+    pub(crate) fn is_near_quota(&self) -> bool {
+        pacing::is_near(self.state.quota, self.backend().size())
     }
 
     pub(crate) fn begin_compaction(&self) {

@@ -11,7 +11,8 @@ use member::apply::{Applier, ApplyError, ApplyOutcome};
 use member::driver::{ApplyCommand, ApplyEffect, ApplyStage};
 use member::duties::Duties;
 use member::internal::is_short_and_warm;
-use member::replicate::{Input, Proposal};
+use member::internal::pacing::{self, PACED_BYTES};
+use member::replicate::{Committed, Input, Proposal};
 use member::request::{self, Request};
 use member::snapshot::Incoming;
 use telemetry::log::{self, field};
@@ -27,13 +28,19 @@ use crate::report::{changes, quotas};
 /// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
 const MAX_INLINE_ENTRIES: usize = 16;
 
+fn is_large(entries: &[Committed]) -> bool {
+    entries.iter().map(|entry| entry.data.len()).sum::<usize>() > PACED_BYTES
+}
+
 /// Whether the commands are cheap enough to run inline.
 fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
     let mut count = 0;
     commands.iter().all(|command| match command {
         ApplyCommand::Entries(entries) => {
             count += entries.len();
-            count <= MAX_INLINE_ENTRIES && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
+            count <= MAX_INLINE_ENTRIES
+                && !is_large(entries)
+                && entries.iter().all(|entry| is_short_and_warm(entry, node.store()))
         }
         ApplyCommand::Reads(..) => true,
         ApplyCommand::Install(_) | ApplyCommand::Full(_) | ApplyCommand::Duty => false,
@@ -44,7 +51,11 @@ fn all_short(node: &Node, commands: &[ApplyCommand]) -> bool {
 /// applier is idle. That is cheaper than waking the apply thread.
 pub(crate) fn step_and_apply_inline(node: &Node, step: impl FnOnce()) {
     // While the database lags, the applier blocks on the commit thread, which must not happen on this one.
-    let applier = if node.is_database_behind() { None } else { node.apply().claim() };
+    let applier = if node.must_commit_before_applying() {
+        None
+    } else {
+        node.apply().claim()
+    };
     step();
     if let Some(applier) = applier {
         cold::assume_cached(|| {
@@ -97,6 +108,13 @@ impl Machine for ApplyMachine {
             }
             match command {
                 ApplyCommand::Install(snapshot) => self.install(snapshot),
+                ApplyCommand::Entries(entries) if is_large(&entries) && self.outputs.node.is_near_quota() => {
+                    let applied = pacing::parts(entries).into_iter().try_for_each(|part| {
+                        self.outputs.wait_for_committer();
+                        self.run(ApplyCommand::Entries(part))
+                    });
+                    applied.unwrap_or_else(|error| self.halt(&error));
+                }
                 command => self.run(command).unwrap_or_else(|error| self.halt(&error)),
             }
         }
@@ -161,7 +179,7 @@ impl Outputs {
     /// Blocks while too much applied data is not yet written to the database file. Committed Raft entries then queue up
     /// for the applier, and new writes are rejected once that backlog exceeds its limit.
     fn wait_for_committer(&self) {
-        while self.node.is_database_behind() {
+        while self.node.must_commit_before_applying() {
             let (done, committed) = oneshot::channel();
             if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
                 return;
