@@ -4,7 +4,7 @@
 //! forwarded them to a leader that has failed. The stream that responds first stays. No timeout ends the older one: it
 //! may only be slow, and etcd serves no new stream while it shuts down, although it still expires leases.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::future::pending;
 use std::time::Duration;
 
@@ -45,11 +45,22 @@ async fn receive(stream: Option<&mut Stream>) -> Result<LeaseKeepAliveResponse, 
     }
 }
 
+/// A request without a response.
+struct Renewal {
+    id: i64,
+    requested_at: Instant,
+    /// How many of the caller's requests it stands for.
+    count: usize,
+}
+
 /// Renews leases for one caller.
 pub struct LeaseKeeper {
     client: Client,
-    /// The lease and the time of each request without a response. Every stream has been sent exactly these.
-    unanswered: VecDeque<(i64, Instant)>,
+    /// Every stream has been sent exactly these.
+    unanswered: VecDeque<Renewal>,
+    /// The results that `next` has yet to return.
+    answered: Vec<(LeaseKeepAliveResponse, Instant)>,
+    in_flight: usize,
     /// At most two, the oldest first.
     streams: Vec<Stream>,
     /// A task, so that it survives a cancelled [`LeaseKeeper::next`].
@@ -66,6 +77,8 @@ impl LeaseKeeper {
         LeaseKeeper {
             client: client.with_movable_streams(),
             unanswered: VecDeque::new(),
+            answered: Vec::new(),
+            in_flight: 0,
             streams: Vec::new(),
             opening: JoinSet::new(),
             waiting_since: Instant::now(),
@@ -101,12 +114,17 @@ impl LeaseKeeper {
         if self.unanswered.is_empty() {
             self.waiting_since = Instant::now();
         }
-        self.unanswered.push_back((id, Instant::now()));
+        self.unanswered.push_back(Renewal {
+            id,
+            requested_at: Instant::now(),
+            count: 1,
+        });
+        self.in_flight += 1;
         self.streams.iter().for_each(|stream| stream.send(id));
     }
 
     pub fn in_flight(&self) -> usize {
-        self.unanswered.len()
+        self.in_flight
     }
 
     /// Tries until a member responds. Also returns the time at which that request was sent. Cancel safe.
@@ -115,6 +133,10 @@ impl LeaseKeeper {
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
     pub async fn next(&mut self) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
         loop {
+            if let Some(result) = self.answered.pop() {
+                self.in_flight -= 1;
+                return Ok(result);
+            }
             if self.streams.is_empty() {
                 self.open(Duration::ZERO);
             }
@@ -134,11 +156,7 @@ impl LeaseKeeper {
             };
             let stream = self.streams.remove(index);
             match received {
-                Ok(response) => {
-                    if let Some(sent) = self.on_response(stream, response.id) {
-                        return Ok((response, sent));
-                    }
-                }
+                Ok(response) => self.on_response(stream, response),
                 Err(error) => self.on_error(Some(&stream), error)?,
             }
         }
@@ -177,23 +195,37 @@ impl LeaseKeeper {
             Ok(stream) => stream,
             Err(error) => return self.on_error(None, error),
         };
-        self.unanswered.iter().for_each(|(id, _)| stream.send(*id));
+        if self.streams.is_empty() {
+            self.merge_repeats();
+        }
+        self.unanswered.iter().for_each(|renewal| stream.send(renewal.id));
         self.streams.truncate(1);
         self.streams.push(stream);
         self.waiting_since = Instant::now();
         Ok(())
     }
 
-    /// Returns when the request was sent, unless there was none.
-    fn on_response(&mut self, stream: Stream, id: i64) -> Option<Instant> {
+    /// clientv3 repeats a request twice a second during an outage, and an etcd follower forwards only one at a time.
+    fn merge_repeats(&mut self) {
+        let mut positions = HashMap::new();
+        for renewal in std::mem::take(&mut self.unanswered) {
+            let position = *positions.entry(renewal.id).or_insert(self.unanswered.len());
+            match self.unanswered.get_mut(position) {
+                Some(first) => first.count += renewal.count,
+                None => self.unanswered.push_back(renewal),
+            }
+        }
+    }
+
+    fn on_response(&mut self, stream: Stream, response: LeaseKeepAliveResponse) {
         let opened_at = stream.opened_at;
         (self.streams, self.opening) = (vec![stream], JoinSet::new());
         (self.waiting_since, self.stall, self.rejections) = (Instant::now(), MIN_STALL, 0);
         self.resumption.on_response();
-        let position = self.unanswered.iter().position(|(lease, _)| *lease == id)?;
-        self.unanswered
-            .remove(position)
-            .map(|(_, requested_at)| requested_at.max(opened_at))
+        let position = self.unanswered.iter().position(|renewal| renewal.id == response.id);
+        if let Some(renewal) = position.and_then(|position| self.unanswered.remove(position)) {
+            self.answered = vec![(response, renewal.requested_at.max(opened_at)); renewal.count];
+        }
     }
 
     fn on_error(&mut self, stream: Option<&Stream>, error: Status) -> Result<(), Status> {

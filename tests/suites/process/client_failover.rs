@@ -302,10 +302,10 @@ async fn renewals_get_one_response_each_although_a_stall_repeats_them() {
     client.connect().await.unwrap();
     let mut keeper = LeaseKeeper::new(&client);
     member.freeze();
-    (1..=3).for_each(|id| keeper.renew(id));
+    (1..=3).cycle().take(150).for_each(|id| keeper.renew(id));
     assert!(tokio::time::timeout(Duration::from_secs(2), keeper.next()).await.is_err());
     member.signal(Signal::CONT);
-    for id in 1..=3 {
+    for id in (1..=3).flat_map(|id| [id; 50]) {
         assert_eq!(in_time(keeper.next()).await.unwrap().0.id, id);
     }
     // A leftover response would say that the lease does not exist.
