@@ -117,7 +117,8 @@ impl Selection {
     }
 
     /// Applies the history as far as it is readable: to the database at `path` if that exists, else to its newest snapshot.
-    pub(crate) fn fetch_readable(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<(), Failure> {
+    /// Returns false if every snapshot is corrupt. A wrong key or a failed request is an error.
+    pub(crate) fn fetch_readable(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<bool, Failure> {
         let replay = Replay {
             selection: self,
             disk,
@@ -127,11 +128,14 @@ impl Selection {
         let mut point = if matches!(disk.exists(path), Ok(true)) {
             None
         } else {
-            replay.download_newest()?.point()
+            match replay.download_newest() {
+                Err(Unreadable::Corrupt(_)) => return Ok(false),
+                snapshot => snapshot?.point(),
+            }
         };
         replay
             .run(&mut point, self.history.tip(), &mut |_, _| Ok(ControlFlow::Continue(())))
-            .map(drop)
+            .map(|_| true)
     }
 
     fn not_reached(&self, end: ReplayEnd) -> Failure {
@@ -152,7 +156,7 @@ impl Selection {
 impl Replay<'_> {
     /// Downloads the newest usable snapshot before the restore point. An older one leads to the same state, only
     /// slower.
-    fn download_newest(&self) -> Result<&SnapshotObject, Failure> {
+    fn download_newest(&self) -> Result<&SnapshotObject, Unreadable> {
         let Selection { history, until, .. } = self.selection;
         let is_before = |snapshot: &&SnapshotObject| match *until {
             Until::Revision(revision) => snapshot.revision <= revision,
@@ -163,14 +167,14 @@ impl Replay<'_> {
         for snapshot in history.snapshots.iter().rev().filter(is_before) {
             match self.download(snapshot) {
                 Ok(()) => return Ok(snapshot),
-                Err(Unreadable::Fatal(text)) => return Err(Failure::new(text)),
+                Err(fatal @ Unreadable::Fatal(_)) => return Err(fatal),
                 Err(Unreadable::Corrupt(text) | Unreadable::Missing(text)) => {
                     (self.logger)(Level::Warn, "a snapshot of the backup is unusable", &[field("problem", &text)]);
                     problems.push(text);
                 }
             }
         }
-        Err(Failure::new(format!(
+        Err(Unreadable::Corrupt(format!(
             "{} has no usable snapshot\n{}",
             history.name,
             problems.join("\n")

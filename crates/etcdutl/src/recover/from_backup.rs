@@ -7,7 +7,6 @@ use std::path::Path;
 use api::ClusterId;
 use backup::History;
 use backup::state::{Bookmark, State};
-use compat::zap::{Level, field};
 use member::bootstrap::Config;
 use member::cluster::{self, Member};
 use member::internal::assessment::{Assessment, Plan, unused_path};
@@ -55,10 +54,8 @@ impl<'d> Download<'d> {
                 .map_err(|error| Failure::new(compat::errno::at_path("rename", &bridged, &error)))?;
             selection.fetch_readable(disk, &path, logger)
         };
-        // The directories can also stand in for a corrupt snapshot. Any other failure recurs with the segments.
-        if let Err(failure) = selection.fetch_readable(disk, &path, logger) {
-            logger(Level::Warn, "the backup alone is not usable", &[field("problem", &failure.text)]);
-            continue_from(alone.as_ref().ok_or(failure)?)?;
+        if !selection.fetch_readable(disk, &path, logger)? {
+            continue_from(alone.as_ref().ok_or_else(|| Failure::new("the backup has no usable snapshot"))?)?;
         }
         loop {
             let fetched = Assessment::read(disk, &self.config).map_err(survivor::failure)?;

@@ -236,3 +236,12 @@ fn data_from_before_a_replacement_stops_the_old_members_only_if_the_new_voter_ha
         assert_eq!(recovered().stops_if(change), stops);
     }
 }
+
+#[test]
+fn a_sibling_from_before_its_replacement_is_a_rival() {
+    let rivals = Rivals {
+        cluster: Some(OLD),
+        members: predecessor(OLD, 2, &[21, 2, 3]).abandoned,
+    };
+    assert!(rivals.include(&recovered().found, Some(&lineage())));
+}

@@ -131,7 +131,9 @@ impl Rivals {
             Some(id) => found.cluster_id == id,
             None => found.members.iter().any(|member| is_rival(member.id)),
         };
-        let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(|it| is_rival(it.member)));
+        // The sibling's own ID is unknown here if it was recovered from before its replacement.
+        let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
+        let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(is_shared));
         is_predecessor || is_sibling
     }
 }
