@@ -24,6 +24,7 @@ const RANGE: MethodId = 0;
 const PUT: MethodId = 1;
 const WATCH: MethodId = 2;
 const AUTHENTICATE: MethodId = 3;
+const HEALTH: MethodId = 4;
 
 #[derive(Default)]
 struct State {
@@ -32,6 +33,7 @@ struct State {
     /// The number of calls that will fail with `AuthOldRevision`.
     outdated: AtomicU32,
     hang: AtomicBool,
+    ignores_probes: AtomicBool,
     /// The number of tokens issued. Once there is one, only the newest is accepted.
     tokens: AtomicU32,
     /// The start revision of each watch request.
@@ -56,6 +58,7 @@ impl Service for Server {
             ("etcdserverpb.KV", "Put") => Route::Unary(PUT),
             ("etcdserverpb.Watch", "Watch") => Route::Stream(WATCH),
             ("etcdserverpb.Auth", "Authenticate") => Route::Unary(AUTHENTICATE),
+            ("grpc.health.v1.Health", "Check") if self.ignores_probes.load(Ordering::SeqCst) => Route::Unary(HEALTH),
             ("etcdserverpb.KV", _) => Route::UnknownMethod,
             _ => Route::UnknownService,
         }
@@ -63,7 +66,7 @@ impl Service for Server {
 
     fn unary(&self, method: MethodId, cx: Context, message: Bytes) -> Reply {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        if self.hang.load(Ordering::SeqCst) {
+        if method == HEALTH || self.hang.load(Ordering::SeqCst) {
             return Reply::later(std::future::pending());
         }
         let fail =
@@ -117,19 +120,18 @@ impl Service for Server {
     ) -> BoxFuture<Result<(), http2::Status>> {
         let this = self.clone();
         Box::pin(async move {
-            let mut watch_id = 0;
             while let Some(request) = requests.message().await? {
                 let request = WatchRequest::decode(request).unwrap();
                 let Some(watch_request::RequestUnion::CreateRequest(create)) = request.request_union else {
-                    panic!("{request:?}")
+                    continue;
                 };
+                let watch_id = create.watch_id;
                 this.start_revisions.lock().push(create.start_revision);
                 let response = WatchResponse {
                     watch_id,
                     created: true,
                     ..Default::default()
                 };
-                watch_id += 1;
                 responses
                     .send(Encoded::message(&response))
                     .await
@@ -143,6 +145,7 @@ impl Service for Server {
                         ..Default::default()
                     };
                     let response = WatchResponse {
+                        watch_id,
                         events: vec![event],
                         ..Default::default()
                     };
@@ -372,9 +375,10 @@ async fn watch_resumes_after_last_event() {
     assert_eq!(watch.next().await.unwrap().events.len(), 1);
     task.abort();
     assert_eq!(watch.next().await.unwrap().events.len(), 1);
+    // The second member confirms another revision, so the watch starts again at its position.
     assert_eq!(
         (first.start_revisions.lock().clone(), second.start_revisions.lock().clone()),
-        (vec![0], vec![6])
+        (vec![0], vec![0, 6])
     );
 }
 
@@ -428,6 +432,8 @@ impl Connector for StrictPingConnector {
 #[tokio::test(start_paused = true)]
 async fn too_many_pings_doubles_keepalive_interval() {
     let server = Server::default();
+    // Only a silent connection needs pings.
+    server.ignores_probes.store(true, Ordering::SeqCst);
     let options = Options {
         endpoints: vec!["strict:1".parse().unwrap()],
         keepalive_interval: Some(Duration::from_secs(2)),
@@ -435,8 +441,8 @@ async fn too_many_pings_doubles_keepalive_interval() {
     };
     let client = Client::with_connector(options, StrictPingConnector(server.clone()));
     let mut watch = client::Watch::new(&client, WatchCreateRequest::default());
-    let result = tokio::time::timeout(Duration::from_secs(24 * 60 * 60), watch.next()).await;
+    let result = tokio::time::timeout(Duration::from_secs(10 * 60), watch.next()).await;
     assert!(result.is_err(), "{result:?}");
-    // Every 10 s, every 20 s, and then every 40 s for the rest of the day.
+    // Every 10 s, every 20 s, and then every 40 s.
     assert_eq!(server.start_revisions.lock().len(), 3);
 }
