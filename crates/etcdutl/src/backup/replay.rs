@@ -116,8 +116,8 @@ impl Selection {
         Ok(reached)
     }
 
-    /// Applies the history as far as it is readable: to the database at `path` if that exists, else to its newest snapshot.
-    /// Returns false if every snapshot is corrupt. A wrong key or a failed request is an error.
+    /// Applies the history as far as it is readable: to the database at `path` if that exists, else to its newest
+    /// snapshot. Returns false if every snapshot is corrupt. A wrong key or a failed request is an error.
     pub(crate) fn fetch_readable(&self, disk: &DynDisk, path: &Path, logger: Logger) -> Result<bool, Failure> {
         let replay = Replay {
             selection: self,

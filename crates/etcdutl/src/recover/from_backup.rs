@@ -161,7 +161,8 @@ fn loss(survivors: &[Assessment], wals: &[Assessment], last: u64, tip: u64) -> S
             wals.iter().any(|wal| wal.overview.config.data_dir == *dir),
             found.committed.max(found.log.last.index),
         );
-        if end > if is_used { last } else { 0 } {
+        let kept = if is_used { last } else { 0 };
+        if end > kept {
             text += &format!(
                 "Warning: the original files of {} may hold writes that this result lacks.\n",
                 dir.display()
@@ -244,9 +245,12 @@ fn recovered_member(first: &Assessment, state: &cluster::State, options: &Option
 
 /// `reach_without` is the last index of a recovery without the backup.
 fn alternatives(failure: Failure, reach_without: Option<u64>) -> Failure {
-    let mut advice = "etcdutl snapshot restore can restore the backup alone, also up to an earlier point".to_owned();
+    let mut advice = "If this history is damaged, give --from-backup the URL of an earlier one (see etcdutl backup \
+        list). etcdutl snapshot restore can restore the backup alone, also up to an earlier point"
+        .to_owned();
     if let Some(index) = reach_without {
-        advice += &format!(". Unless that gets past Raft index {index}, use --ignore-backup instead of --from-backup");
+        advice +=
+            &format!(". Unless either gets past Raft index {index}, use --ignore-backup instead of --from-backup");
     }
     let earlier = failure.advice.as_ref().map_or(String::new(), |earlier| format!("{earlier}.\n"));
     failure.advise(earlier + &advice)

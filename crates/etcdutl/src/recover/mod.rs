@@ -195,8 +195,10 @@ fn output_dir(disk: &DynDisk, request: &Recover) -> Result<PathBuf, Failure> {
             "data-dir {:?} not empty or could not be read",
             output.display().to_string()
         ))
-        .advise("An earlier recovery may have left it, outdated or incomplete. Unless a member has run on it, move it aside, \
-             and repeat this command"));
+        .advise(
+            "An earlier recovery may have left it, outdated or incomplete. Unless a member has run on it, move it \
+             aside, and repeat this command",
+        ));
     }
     Ok(output)
 }

@@ -131,8 +131,8 @@ pub fn missing_wals(found: &[Assessment]) -> String {
 pub fn warnings(found: &[Assessment], plan: &Plan, own: &Member, options: &Options) -> String {
     let mut text = missing_wals(found);
     if found.iter().all(|found| !found.overview.log.exists) {
-        text += "Warning: only a database is used. Members that were added after it was saved may not stop for this one: keep \
-                 them down.\n";
+        text += "Warning: only a database is used. Members that were added after it was saved may not stop for this \
+                 one: keep them down.\n";
     }
     if plan.base.is_unconfirmed {
         text += &format!(

@@ -1,4 +1,4 @@
-//! The refusal to recover while the backup has or may have later writes, with the commands that restore it.
+//! The refusal to recover while the backup has or may have later writes, with the commands that recover from it.
 
 use backup::Moment;
 use member::internal::assessment::Plan;
@@ -27,8 +27,9 @@ impl Offer<'_> {
     pub fn refusal(&self, backup: &Comparison, report: &str) -> Failure {
         if let Verdict::Ahead { url, summary } = &backup.verdict {
             return Failure::new(IS_AHEAD).advise(format!(
-                "{report}The backup reaches {summary}. Possible data loss: any later write that no WAL here has. If another cluster has run on \
-                 these directories since, they have other writes: add --ignore-backup to keep those.\n{}",
+                "{report}The backup reaches {summary}. Possible data loss: any later write that no WAL here has. If \
+                 another cluster has run on these directories since, they have other writes: add --ignore-backup to \
+                 keep those.\n{}",
                 self.steps(url)
             ));
         }
@@ -36,17 +37,17 @@ impl Offer<'_> {
             .last_written
             .map(|at| format!("Their WAL was last written or copied at {}. ", at.rfc3339()));
         Failure::new("the backup may hold writes that these directories lack").advise(format!(
-            "{report}{}Possible data loss: whichever you choose lacks the writes that only another holds. Compare how many \
-             revisions each has gained, and when: a recovery raises the revision at once, and a mere restart advances the \
-             time. If clients last used these directories, add \
-             --ignore-backup. {}Otherwise, use a history's URL for HISTORY.\n{}",
+            "{report}{}Possible data loss: whichever you choose lacks the writes that only another holds. Compare how \
+             many revisions each has gained, and when: a recovery raises the revision at once, and a mere restart \
+             advances the time. If clients last used these directories, add --ignore-backup. {}Otherwise, use a \
+             history's URL for HISTORY.\n{}",
             backup.text,
             modified.unwrap_or_default(),
             self.steps("HISTORY")
         ))
     }
 
-    /// The commands form one line, so that no directory moves after a failed restore.
+    /// The commands form one line, so that no directory moves after a failed recovery.
     fn steps(&self, url: &str) -> String {
         let identity = if self.is_unnamed { UNNAMED } else { "" };
         let resumption = if self.can_resume { CAN_RESUME } else { "" };
@@ -54,8 +55,9 @@ impl Offer<'_> {
             format!(", or from a damaged database that reaches at least revision {}", plan.base.revision)
         });
         format!(
-            "{resumption}To keep the backup's writes, and those of any WAL that continues it, recover from it.{identity} Then fence \
-             the old members as it explains, and start this one with its usual flags:\n  {} --from-backup={url} && {}\n\
+            "{resumption}To keep the backup's writes, and those of any WAL that continues it, recover from it (with \
+             --identity if it is encrypted).{identity} Then fence the old members as it explains, and start this one \
+             with its usual flags:\n  {} --from-backup={url} && {}\n\
              To recover without the backup{alternative}, add --ignore-backup",
             self.command,
             self.file_commands.join(" && ")

@@ -66,6 +66,10 @@ pub fn warn_if_flags_differ(stored: &Member, name: &str, peer_urls: &[String]) {
                 field("member-peer-urls", stored.peer_urls.clone()),
                 field("name", name),
                 field("initial-advertise-peer-urls", peer_urls.to_vec()),
+                field(
+                    "advice",
+                    "if this member has moved, register its new peer URLs with etcdctl member update",
+                ),
             ],
         );
     }

@@ -181,6 +181,8 @@ async fn recover_does_not_choose_between_a_backup_and_a_directory_with_another_h
         &disk(),
         &Restore {
             initial_cluster_token: "etcd-cluster".into(),
+            bump_revision: 0,
+            mark_compacted: false,
             ..options
         },
         log::nowhere,
