@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::future::pending;
+use std::iter::{RepeatN, repeat_n};
 use std::time::Duration;
 
 use api::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -59,8 +60,7 @@ pub struct LeaseKeeper {
     /// Every stream has been sent exactly these.
     unanswered: VecDeque<Renewal>,
     /// The results that `next` has yet to return.
-    answered: Vec<(LeaseKeepAliveResponse, Instant)>,
-    in_flight: usize,
+    answered: RepeatN<(LeaseKeepAliveResponse, Instant)>,
     /// At most two, the oldest first.
     streams: Vec<Stream>,
     /// A task, so that it survives a cancelled [`LeaseKeeper::next`].
@@ -77,8 +77,7 @@ impl LeaseKeeper {
         LeaseKeeper {
             client: client.with_movable_streams(),
             unanswered: VecDeque::new(),
-            answered: Vec::new(),
-            in_flight: 0,
+            answered: repeat_n((LeaseKeepAliveResponse::default(), Instant::now()), 0),
             streams: Vec::new(),
             opening: JoinSet::new(),
             waiting_since: Instant::now(),
@@ -114,17 +113,23 @@ impl LeaseKeeper {
         if self.unanswered.is_empty() {
             self.waiting_since = Instant::now();
         }
+        if self.streams.is_empty()
+            && let Some(unsent) = self.unanswered.iter_mut().find(|renewal| renewal.id == id)
+        {
+            unsent.count += 1;
+            return;
+        }
         self.unanswered.push_back(Renewal {
             id,
             requested_at: Instant::now(),
             count: 1,
         });
-        self.in_flight += 1;
         self.streams.iter().for_each(|stream| stream.send(id));
     }
 
+    /// Merged repeats count once.
     pub fn in_flight(&self) -> usize {
-        self.in_flight
+        self.unanswered.len() + self.answered.len().min(1)
     }
 
     /// Tries until a member responds. Also returns the time at which that request was sent. Cancel safe.
@@ -133,8 +138,7 @@ impl LeaseKeeper {
     /// The cluster denies the renewal, or the caller requires a leader and there is none.
     pub async fn next(&mut self) -> Result<(LeaseKeepAliveResponse, Instant), Status> {
         loop {
-            if let Some(result) = self.answered.pop() {
-                self.in_flight -= 1;
+            if let Some(result) = self.answered.next() {
                 return Ok(result);
             }
             if self.streams.is_empty() {
@@ -195,9 +199,6 @@ impl LeaseKeeper {
             Ok(stream) => stream,
             Err(error) => return self.on_error(None, error),
         };
-        if self.streams.is_empty() {
-            self.merge_repeats();
-        }
         self.unanswered.iter().for_each(|renewal| stream.send(renewal.id));
         self.streams.truncate(1);
         self.streams.push(stream);
@@ -224,7 +225,7 @@ impl LeaseKeeper {
         self.resumption.on_response();
         let position = self.unanswered.iter().position(|renewal| renewal.id == response.id);
         if let Some(renewal) = position.and_then(|position| self.unanswered.remove(position)) {
-            self.answered = vec![(response, renewal.requested_at.max(opened_at)); renewal.count];
+            self.answered = repeat_n((response, renewal.requested_at.max(opened_at)), renewal.count);
         }
     }
 
@@ -239,6 +240,9 @@ impl LeaseKeeper {
         if !(is_transient || (is_rejected && self.client.may_log_in(self.rejections))) {
             self.resumption
                 .on_error(&self.client, stream.map(|stream| &stream.receiver.link), error)?;
+        }
+        if self.streams.is_empty() {
+            self.merge_repeats();
         }
         self.open(REOPEN_DELAY);
         Ok(())

@@ -303,6 +303,7 @@ async fn renewals_get_one_response_each_although_a_stall_repeats_them() {
     let mut keeper = LeaseKeeper::new(&client);
     member.freeze();
     (1..=3).cycle().take(150).for_each(|id| keeper.renew(id));
+    assert_eq!(keeper.in_flight(), 3);
     assert!(tokio::time::timeout(Duration::from_secs(2), keeper.next()).await.is_err());
     member.signal(Signal::CONT);
     for id in (1..=3).flat_map(|id| [id; 50]) {
@@ -314,6 +315,17 @@ async fn renewals_get_one_response_each_although_a_stall_repeats_them() {
     assert_eq!(in_time(keeper.next()).await.unwrap().0.ttl, 600);
     let name = r#"grpc_server_started_total{grpc_method="LeaseKeepAlive",grpc_service="etcdserverpb.Lease",grpc_type="bidi_stream"}"#;
     assert!(metric(&member.endpoint, "/metrics", name).unwrap() >= 2.0);
+
+    // Repeats on a stream that then breaks are merged too.
+    member.freeze();
+    (0..50).for_each(|_| keeper.renew(1));
+    drop(member);
+    in_time(async {
+        while keeper.in_flight() > 1 {
+            assert!(tokio::time::timeout(Duration::from_millis(50), keeper.next()).await.is_err());
+        }
+    })
+    .await;
 }
 
 #[tokio::test]
