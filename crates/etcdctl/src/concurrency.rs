@@ -207,15 +207,7 @@ impl Observer {
             let response = self.client.range(&first).await?;
             let revision = response.header.map_or(0, |header| header.revision);
             if let Some(kv) = response.kvs.into_iter().next() {
-                self.leader = Some(Watch::new(
-                    &self.client,
-                    WatchCreateRequest {
-                        key: kv.key.clone(),
-                        start_revision: revision + 1,
-                        ..WatchCreateRequest::default()
-                    },
-                ));
-                return Ok(kv);
+                return Ok(self.follow(revision, kv));
             }
             // There is no candidate. Wait for the first, which becomes the leader.
             let mut candidates = Watch::new(
@@ -227,7 +219,19 @@ impl Observer {
                     ..WatchCreateRequest::default()
                 },
             );
-            candidates.next().await?;
+            if let Some(kv) = candidates.next().await?.events.into_iter().find_map(|event| event.kv) {
+                return Ok(self.follow(kv.mod_revision, kv));
+            }
         }
+    }
+
+    fn follow(&mut self, revision: i64, leader: KeyValue) -> KeyValue {
+        let request = WatchCreateRequest {
+            key: leader.key.clone(),
+            start_revision: revision + 1,
+            ..WatchCreateRequest::default()
+        };
+        self.leader = Some(Watch::new(&self.client, request));
+        leader
     }
 }

@@ -80,6 +80,9 @@ fn connection_error(error: Status) -> Exit {
     Exit::new(CONNECTION, error_text(&error))
 }
 
+/// While stdout is blocked, further renewals are not printed, as in etcd.
+const UNPRINTED_RENEWALS: usize = 16;
+
 pub const KEEP_ALIVE: Run = |context| Box::pin(keep_alive(context));
 
 async fn keep_alive(mut context: Context) -> Result<(), Exit> {
@@ -94,16 +97,18 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
             Err(error) => Err(connection_error(error)),
         };
     }
-    let mut failure = None;
-    let result = LeaseKeeper::new(&session.client)
-        .keep(id, |response, _| {
-            failure = session.printer().lease_renewed(response).err();
-            failure.is_none()
-        })
-        .await;
-    if let Some(failure) = failure {
-        return Err(failure);
-    }
+    let (printer, (sender, mut responses)) = (*session.printer(), tokio::sync::mpsc::channel(UNPRINTED_RENEWALS));
+    let renewals = LeaseKeeper::new(&session.client).keep(id, move |response, _| {
+        let _ = sender.try_send(*response);
+        true
+    });
+    let printing = async {
+        while let Some(response) = responses.recv().await {
+            print::without_blocking(move || printer.lease_renewed(&response)).await?;
+        }
+        Ok::<(), Exit>(())
+    };
+    let (result, ()) = tokio::try_join!(async { Ok(renewals.await) }, printing)?;
     result.map_err(connection_error)?;
     if session.printer().format == Format::Simple {
         print::out(format!("lease {} expired or revoked.\n", lease_id(id)).as_bytes());

@@ -79,16 +79,18 @@ async fn warn_when_overdue(
     candidate: &Candidate,
 ) -> Option<std::convert::Infallible> {
     let key = candidate.key_text();
+    let warn = |text: String| print::without_blocking(move || print::to_stderr(&text));
     loop {
         let deadline = *valid_until.borrow_and_update();
         match tokio::time::timeout_at(deadline, valid_until.changed()).await {
             Ok(renewed) => renewed.ok()?,
             Err(_) => {
-                print::to_stderr(&format!(
+                warn(format!(
                     "Warning: the lease of {key:?} was not renewed within its TTL and may be lost; retrying\n"
-                ));
+                ))
+                .await;
                 valid_until.changed().await.ok()?;
-                print::to_stderr(&format!("The lease of {key:?} was renewed; it was not lost\n"));
+                warn(format!("The lease of {key:?} was renewed; it was not lost\n")).await;
             }
         }
     }

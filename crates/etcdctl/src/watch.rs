@@ -131,7 +131,7 @@ async fn follow(
         if response.canceled {
             print::to_stderr(&format!("watch was canceled ({})\n", cancel_reason(&response)));
         }
-        printer.watch(&response)?;
+        let response = print::without_blocking(move || printer.watch(&response).map(|()| response)).await?;
         if !spec.command.is_empty() {
             run_for_each(&response, &spec.command).await?;
         }

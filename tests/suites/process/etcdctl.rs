@@ -42,6 +42,7 @@ const TESTS: &[(&str, fn())] = named![
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits,
     diagnose::check,
     quota::check,
+    renews_while_stdout_is_blocked,
     renews_at_the_next_endpoint_when_a_member_is_paused
 ];
 
@@ -193,6 +194,32 @@ fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     assert!(lines.any(|line| line.contains("TTL(600)")));
     keeper.kill().unwrap();
     keeper.wait().unwrap();
+}
+
+fn renews_while_stdout_is_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let post = |path, body| testkit::requests::http_post(&member.endpoint, path, body).unwrap();
+    let (mut full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write(&[0; 4096]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    post("/v3/lease/grant", r#"{"ID":7,"TTL":6}"#);
+    post("/v3/lease/grant", r#"{"ID":8,"TTL":9}"#);
+    let mut keeper = Command::new(std::env::current_exe().unwrap())
+        .env(AS_ETCDCTL, "1")
+        .args(["--endpoints", &member.endpoint, "lease", "keep-alive", "7"])
+        .stdout(std::os::fd::OwnedFd::from(full))
+        .spawn()
+        .unwrap();
+    let leases = || String::from_utf8(begin(&member, &["lease", "list"]).wait_with_output().unwrap().stdout).unwrap();
+    while leases().contains("0008") {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    let remaining = leases();
+    keeper.kill().unwrap();
+    keeper.wait().unwrap();
+    assert!(remaining.contains("0007"), "{remaining}");
 }
 
 fn explains_a_mistyped_operator(member: &Member) {

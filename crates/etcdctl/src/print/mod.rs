@@ -197,6 +197,12 @@ pub fn out(bytes: &[u8]) {
     }
 }
 
+/// Prints on another thread, so that a full pipe stops no stream and no lease renewal.
+pub async fn without_blocking<T: Send + 'static>(print: impl FnOnce() -> T + Send + 'static) -> T {
+    let printed = tokio::task::spawn_blocking(print).await;
+    printed.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
 pub fn to_stderr(text: &str) {
     output::to_stderr(text.as_bytes());
 }
