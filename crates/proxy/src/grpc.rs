@@ -29,8 +29,8 @@ use super::services::{Options, Services};
 use super::upstream::Upstream;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long calls in flight may continue after SIGTERM or SIGINT. Watches never end, and no client can connect meanwhile,
-/// so a longer wait would let short leases expire in a restart.
+/// How long calls in flight may continue after SIGTERM or SIGINT. Watches never end, and no client can connect
+/// meanwhile, so a longer wait would let short leases expire in a restart.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs the proxy until SIGTERM or SIGINT. A nonzero `Exit` means that startup failed.

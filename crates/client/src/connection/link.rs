@@ -72,7 +72,8 @@ impl Link {
         let _ = self.is_left.subscribe().wait_for(|is_left| *is_left).await;
     }
 
-    /// Long-lived streams get only half of the streams that the member allows, so that calls and probes never wait for them.
+    /// Long-lived streams get only half of the streams that the member allows, so that calls and probes never wait for
+    /// them.
     pub(crate) async fn carrier(&self, dialer: &Dialer) -> Result<Carrier, Status> {
         let mut carriers = self.carriers.lock().await;
         carriers.retain(|carrier| !carrier.is_closed());

@@ -3,8 +3,9 @@
 //! Each watch has a *position*: the first revision whose events it has not returned. A new stream starts there. A quiet
 //! watch's position would soon be compacted, so the table regularly asks the member for its progress.
 //!
-//! A member ignores that request while a watch on the stream names a future revision, even the next one. So a watch that
-//! may be up to date first names none. If the member then confirms another revision, it starts again at its position.
+//! A member ignores that request while a watch on the stream names a future revision, even the next one. So a watch
+//! that may be up to date first names none. If the member then confirms another revision, it starts again at its
+//! position.
 
 use std::collections::{BTreeMap, BTreeSet};
 

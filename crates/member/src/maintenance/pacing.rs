@@ -1,8 +1,9 @@
 //! Lets a compaction keep pace with the writes near the quota.
 //!
 //! A compaction frees a limited amount per commit, but the applier can fill one commit with many megabytes, as when a
-//! member catches up. The file would then exceed the quota, and the NOSPACE alarm would stop the whole cluster's writes.
-//! So near the quota, commits stay small during a compaction. The applier waits only for them, never for the compaction.
+//! member catches up. The file would then exceed the quota, and the NOSPACE alarm would stop the whole cluster's
+//! writes. So near the quota, commits stay small during a compaction. The applier waits only for them, never for the
+//! compaction.
 
 use crate::limits::MAX_APPLYING_BYTES;
 use crate::quota::Quota;

@@ -4,8 +4,9 @@
 //! Raft begins no snapshot on its own. For a follower that lacks compacted entries, the leader first reads their terms
 //! from the WAL, and extends its Raft log back to them. It allows the snapshot if that fails, or would cost more.
 //!
-//! A member applies a backlog faster than it compacts it, so its database can grow by all that it has missed. Its NOSPACE
-//! alarm would stop the whole cluster's writes. So if the quota lacks room for that, it gets a snapshot as early as in etcd.
+//! A member applies a backlog faster than it compacts it, so its database can grow by all that it has missed. Its
+//! NOSPACE alarm would stop the whole cluster's writes. So if the quota lacks room for that, it gets a snapshot as
+//! early as in etcd.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Protects a forced member from the old members that it has never heard of.
 //!
-//! `--force-new-cluster` keeps the cluster ID, and can remove only the members that it knows. One that joined while this
-//! member was down may still lead the old cluster, and would overwrite the new Raft log. But a member that lags must
-//! follow an unknown leader too. So it does that only after long enough for an old member to notice its successor.
+//! `--force-new-cluster` keeps the cluster ID, and can remove only the members that it knows. One that joined while
+//! this member was down may still lead the old cluster, and would overwrite the new Raft log. But a member that lags
+//! must follow an unknown leader too. So it does that only after long enough for an old member to notice its successor.
 
 use super::Replicator;
 

@@ -210,8 +210,8 @@ impl Session {
         receiver.await.map_err(|_| Status::from(api::Error::Stopped))?
     }
 
-    /// Fails with the text `expired` if the key was deleted during its wait. A key that was created again does not count,
-    /// because it is at the end of the queue. Returns a header as of which the session is first.
+    /// Fails with the text `expired` if the key was deleted during its wait. A key that was created again does not
+    /// count, because it is at the end of the queue. Returns a header as of which the session is first.
     pub async fn confirm(
         &self,
         entry: &QueueEntry,
