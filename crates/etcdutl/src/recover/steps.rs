@@ -129,8 +129,9 @@ fn fencing(own: &Member, state: &State) -> String {
     let limit = match state.members.get(&own.id) {
         Some(member) if member.is_learner => "This member was a learner, so they do not stop for it.".to_owned(),
         Some(_) => format!(
-            "A Quorate member stops only once it reaches {name} at its peer URL, and only if it still lists it as a \
-             voter; etcd and earlier releases never do."
+            "A Quorate member stops only once it reaches {name} at its peer URL ({}), and only if it still lists it as \
+             a voter; etcd and earlier releases never do.",
+            own.peer_urls.join(",").escape_debug()
         ),
         None => "This member was removed, so they do not stop for it.".to_owned(),
     };
