@@ -10,6 +10,7 @@ use api::{Error, Status};
 use client::Client;
 use compat::url;
 use config::arguments;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use gateway::{Body, BoxFuture, ListenerKind, Peer, Site, health, profile, response};
 use http::{Method, Request, Response, StatusCode};
 use net::fetch::{Call, Client as Fetcher};
@@ -22,6 +23,8 @@ const KEY: &str = "a";
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long, the next member is queried too, so that a frozen one does not use up a scrape's timeout.
+const METRICS_STAGGER: Duration = Duration::from_secs(2);
 
 pub struct HttpEndpoints {
     pub cluster: Upstream,
@@ -68,10 +71,18 @@ impl Site for HttpEndpoints {
 impl HttpEndpoints {
     /// Returns the metrics of the first member that responds.
     async fn upstream_metrics(&self) -> Response<Body> {
-        for endpoint in self.cluster.client.endpoints() {
-            let Ok(url) = url::parse(&endpoint.to_string()) else { continue };
-            if let Ok(response) = self.fetcher.call(&url, &Call::get("/metrics"), METRICS_TIMEOUT).await {
-                return response::ok("text/plain; version=0.0.4", Body::full(response.body));
+        let endpoints = self.cluster.client.endpoints();
+        let urls: Vec<_> = endpoints.iter().filter_map(|it| url::parse(&it.to_string()).ok()).collect();
+        let (call, mut attempts) = (Call::get("/metrics"), FuturesUnordered::new());
+        let mut untried = urls.iter();
+        loop {
+            if let Some(url) = untried.next() {
+                attempts.push(self.fetcher.call(url, &call, METRICS_TIMEOUT));
+            }
+            match tokio::time::timeout(METRICS_STAGGER, attempts.next()).await {
+                Ok(Some(Ok(response))) => return response::ok("text/plain; version=0.0.4", Body::full(response.body)),
+                Ok(None) => break,
+                Ok(Some(Err(_))) | Err(_) => {}
             }
         }
         response::error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")

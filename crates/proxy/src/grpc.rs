@@ -163,7 +163,11 @@ fn http_endpoints(
 fn options(values: &Values, cluster: &Upstream) -> Options {
     let registry = Registry {
         address: values.text("advertise-client-url").to_owned(),
-        prefix: values.text("resolver-prefix").trim_end_matches('/').to_owned(),
+        // Without the namespace, a client would discover the proxies of other tenants.
+        prefix: match values.text("resolver-prefix").trim_end_matches('/') {
+            "" => String::new(),
+            prefix => [values.text("namespace"), prefix].concat(),
+        },
         ttl: values.int("resolver-ttl"),
     };
     tokio::spawn(registry.clone().run(cluster.clone()));

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::Status;
 use api::pb::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
+use api::{Error, Status};
 use client::Client;
 use client::internal::LeaseKeeper;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,11 @@ impl Registry {
                 serializable: true,
                 ..RangeRequest::default()
             };
-            let found = client.range(&request).await?.kvs;
+            let found = match client.range(&request).await {
+                // The proxy has no user, so with authentication it can only list itself, as in etcd.
+                Err(error) if error.is(Error::UserEmpty) || error.is(Error::PermissionDenied) => Vec::new(),
+                result => result?.kvs,
+            };
             let entries = found.iter().filter_map(|kv| serde_json::from_slice::<Entry>(&kv.value).ok());
             let named = entries.filter_map(|entry| {
                 Some((serde_json::from_str::<Metadata>(&entry.metadata).ok()?.name, entry.address))

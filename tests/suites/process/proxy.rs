@@ -98,6 +98,30 @@ async fn the_gateway_forwards_and_reactivates_endpoints() {
     assert!(gateway.log_text().contains("deactivated endpoint"));
 }
 
+#[tokio::test]
+async fn the_registry_stays_in_the_namespace_and_needs_no_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let flags = [
+        "--namespace=a/",
+        "--resolver-prefix=proxies",
+        "--resolver-ttl=600",
+        "--advertise-client-url=127.0.0.1:1",
+    ];
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &flags).start();
+    until(
+        async || ensure(proxy.log_text().contains("registered new"), "not registered"),
+        || proxy.log_text(),
+    )
+    .await;
+    let (direct, client) = (connect(&member.endpoint).await.unwrap(), connect(&proxy.endpoint).await.unwrap());
+    assert_eq!(get(&direct, "a/proxies/127.0.0.1:1", false).await.len(), 1);
+
+    enable_auth(&direct).await;
+    let listed: pb::MemberListResponse = call(&client, MEMBER_LIST, &pb::MemberListRequest::default()).await.unwrap();
+    assert_eq!(listed.members[0].client_ur_ls, ["127.0.0.1:1"]);
+}
+
 /// A watch stream, which may carry several watches.
 struct WatchStream {
     sender: MessageSender,
