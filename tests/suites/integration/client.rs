@@ -316,7 +316,10 @@ async fn watch_stream_carries_requests_and_responses() {
     let client = client(&[&address], |_| {});
     let (send, mut receive) = client.watch().await.unwrap();
     for id in 0..50 {
-        let create = watch_request::RequestUnion::CreateRequest(WatchCreateRequest::default());
+        let create = watch_request::RequestUnion::CreateRequest(WatchCreateRequest {
+            watch_id: id,
+            ..Default::default()
+        });
         send.send(&WatchRequest {
             request_union: Some(create),
         })
@@ -407,11 +410,14 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// Connects to a server that allows a ping every 25 seconds.
-struct StrictPingConnector(Server);
+/// Connects to a server that allows a ping every 25 seconds. It has one connection at a time, so the client stays.
+struct StrictPingConnector(Server, Arc<tokio::sync::Mutex<()>>);
 
 impl Connector for StrictPingConnector {
     fn connect(&self, _: &Endpoint) -> BoxFuture<io::Result<Box<dyn Io>>> {
+        let Ok(slot) = self.1.clone().try_lock_owned() else {
+            return Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) });
+        };
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let config = Config {
             keepalive_min_interval: Duration::from_secs(25),
@@ -420,7 +426,7 @@ impl Connector for StrictPingConnector {
         tokio::spawn(http2::serve_connection(
             theirs,
             Arc::new(config),
-            Arc::new(()),
+            Arc::new(slot),
             Arc::new(self.0.clone()),
             Arc::new(NoEndpoints),
             std::future::pending(),
@@ -439,7 +445,7 @@ async fn too_many_pings_doubles_keepalive_interval() {
         keepalive_interval: Some(Duration::from_secs(2)),
         ..Options::default()
     };
-    let client = Client::with_connector(options, StrictPingConnector(server.clone()));
+    let client = Client::with_connector(options, StrictPingConnector(server.clone(), Arc::default()));
     let mut watch = client::Watch::new(&client, WatchCreateRequest::default());
     let result = tokio::time::timeout(Duration::from_secs(10 * 60), watch.next()).await;
     assert!(result.is_err(), "{result:?}");
