@@ -71,6 +71,17 @@ struct SendQueue {
     chunk: BytesMut,
     /// The time of the last flush that had messages.
     last_flush: Instant,
+    /// The time of the last chunk, including link heartbeats.
+    last_chunk: Instant,
+    idle_timeout: Duration,
+}
+
+impl SendQueue {
+    /// Whether this process has been paused for so long that the peer has closed the stream. A write would still
+    /// succeed, and its proposals would be lost.
+    fn has_expired(&self) -> bool {
+        self.task.is_some() && self.last_chunk.elapsed() >= self.idle_timeout
+    }
 }
 
 /// The frame encoder of one connection.
@@ -133,6 +144,9 @@ impl StreamWriter {
             return Err(EnqueueError::Closed(message));
         };
         let mut queue = connection.queue.lock();
+        if queue.has_expired() {
+            return Err(EnqueueError::Closed(message));
+        }
         if queue.queued.len() >= STREAM_QUEUE {
             return Err(EnqueueError::Full(message));
         }
@@ -159,6 +173,7 @@ impl StreamWriter {
             .clone()
             .filter(|direct_writer| write_directly && direct_writer.is_idle())
         {
+            queue.last_chunk = now;
             let SendQueue { queued, chunk, .. } = &mut *queue;
             chunk.extend_from_slice(CHUNK_SIZE_LINE);
             connection.encoder.lock().put(queued, chunk);
@@ -227,6 +242,8 @@ impl StreamWriter {
             direct_writer: direct_writer.clone(),
             chunk: BytesMut::new(),
             last_flush: Instant::now(),
+            last_chunk: Instant::now(),
+            idle_timeout: shared.config.timing.silence,
         };
         let encoder = Encoder {
             kind: self.kind,
@@ -313,8 +330,11 @@ impl StreamBody {
                 StreamKind::Message => put_link_heartbeat(&mut out),
             }
         }
+        let mut queue = self.connection.queue.lock();
         if self.batch.is_empty() {
-            let mut queue = self.connection.queue.lock();
+            if queue.has_expired() {
+                return Poll::Ready(None);
+            }
             std::mem::swap(&mut self.batch, &mut queue.queued);
             if self.batch.is_empty() && out.is_empty() {
                 if queue.closed {
@@ -326,6 +346,8 @@ impl StreamBody {
             }
             queue.task = None;
         }
+        queue.last_chunk = Instant::now();
+        drop(queue);
         self.connection.encoder.lock().put(&mut self.batch, &mut out);
         if let Some(direct_writer) = &self.direct_writer {
             direct_writer.block_until_flush();
