@@ -50,15 +50,16 @@ func (c client) isShipped() bool {
 	return c.name == grpcProxy || c.name == gateway || c.name == etcdctl
 }
 
+func ip(format string, args ...any) {
+	arguments := fmt.Sprintf(format, args...)
+	output, err := exec.Command("ip", strings.Fields(arguments)...).CombinedOutput()
+	check(err == nil, "ip %s: %v: %s", arguments, err, output)
+}
+
 // addSubnet gives the client a source address of its own, because Quorate recognizes clients by it. Not every library can bind one.
 // So each member gets an address in the client's subnet, and the kernel picks the matching source. The network of tests/suites/faults routes
 // by the last byte alone.
 func (c client) addSubnet() {
-	ip := func(format string, args ...any) {
-		arguments := fmt.Sprintf(format, args...)
-		output, err := exec.Command("ip", strings.Fields(arguments)...).CombinedOutput()
-		check(err == nil, "ip %s: %v: %s", arguments, err, output)
-	}
 	ip("address add 10.77.%d.100/24 dev q100", c.subnet)
 	for host := 1; host <= memberCount; host++ {
 		ip("-netns m%d address add 10.77.%d.%[1]d/24 dev q%[1]d", host, c.subnet)

@@ -23,12 +23,14 @@ type toolSession struct {
 	ctx    context.Context
 	cancel func()
 	flags  []string
+	// The first is the faulty member.
+	endpoints []string
 	// The destination of make-mirror, which has no fault.
 	mirror *harness.Cluster
 }
 
 func newToolSession(name reporter, endpoints []string) *toolSession {
-	s := &toolSession{reporter: name, flags: endpointFlags(endpoints), mirror: harness.New(harness.Config{}, binDir+"/etcd")}
+	s := &toolSession{reporter: name, endpoints: endpoints, flags: endpointFlags(endpoints), mirror: harness.New(harness.Config{}, binDir+"/etcd")}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if *usePasswords {
 		s.flags = append(s.flags, "--user="+user+":"+password)
@@ -77,6 +79,12 @@ func (s *toolSession) follow(stream string, command *exec.Cmd, onLine func(strin
 }
 
 func (s *toolSession) open(int) {
+	// etcd's commands use whichever member they reach first. Both systems must begin at the faulty one.
+	for _, endpoint := range s.endpoints[1:] {
+		host, _, _ := strings.Cut(endpoint, ":")
+		ip("route add unreachable %s", host)
+		defer ip("route delete unreachable %s", host)
+	}
 	for _, key := range []string{tickKey, quietKey} {
 		s.watch(key, key, s.command())
 	}
