@@ -100,3 +100,19 @@ async fn an_explicit_sleep_interval_follows_each_full_batch() {
     }
     assert_eq!(member.log_text().matches(FINISHED).count(), 1);
 }
+
+#[tokio::test]
+#[ignore = "long"]
+async fn the_peer_thread_never_waits_for_a_database_that_begins_to_lag() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = testkit::cluster::Cluster::start_with(dir.path(), None, &[("backend-batch-limit", "1")]);
+    let leader = cluster.leader().await;
+    let client = crate::client_failover::client_of(&[cluster.members[leader].as_ref().unwrap()]);
+    let write = async |_| {
+        for _ in 0..500 {
+            crate::client_failover::put(&client, "key", "value").await;
+        }
+    };
+    futures_util::future::join_all((0..8).map(write)).await;
+    assert!(cluster.members.iter_mut().flatten().all(|member| member.is_running()));
+}

@@ -18,6 +18,11 @@ pub(crate) trait Machine: Send + 'static {
     /// Runs and removes all of `commands`, in order. If it can block, as on a WAL sync or a database commit, callers
     /// must leave those commands to the state machine's own thread.
     fn run_batch(&mut self, commands: &mut Vec<Self::Command>);
+
+    /// The same for commands that [`Claim::drive_if`] has accepted. It must not block.
+    fn run_inline(&mut self, commands: &mut Vec<Self::Command>) {
+        self.run_batch(commands);
+    }
 }
 
 /// A state machine with its queue.
@@ -231,7 +236,7 @@ impl<C: Send + 'static> Claim<'_, C> {
         if !queue.waiting.is_empty() && is_suitable(&queue.waiting) {
             std::mem::swap(&mut queue.waiting, batch);
             drop(queue);
-            machine.run_batch(batch);
+            machine.run_inline(batch);
         }
     }
 }

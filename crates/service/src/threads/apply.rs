@@ -119,6 +119,15 @@ impl Machine for ApplyMachine {
             }
         }
     }
+
+    /// The database can begin to lag during this batch. The batch is small, so only the next one waits.
+    fn run_inline(&mut self, commands: &mut Vec<ApplyCommand>) {
+        for command in commands.drain(..) {
+            if !self.is_halted {
+                self.run(command).unwrap_or_else(|error| self.halt(&error));
+            }
+        }
+    }
 }
 
 impl ApplyMachine {
