@@ -82,6 +82,7 @@ fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, sour
     }
     let other = tempfile::tempdir().unwrap();
     let standby = MemberSpec::new(other.path()).start();
+    the_first_copy_fits_a_small_transaction_limit(source);
     let is_copied = || text(&standby, "get --prefix /").1 == text(source, "get --prefix /").1;
     assert_eq!(text(&standby, &format!("snapshot import {file} --prefix=/")).0, Some(0));
     assert!(is_copied());
@@ -112,4 +113,15 @@ fn until(what: &str, condition: impl Fn() -> bool) {
     while !condition() {
         assert!(started.elapsed().as_secs() < 60, "{what}");
     }
+}
+
+fn the_first_copy_fits_a_small_transaction_limit(source: &Member) {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = MemberSpec::new(dir.path()).with(&["--max-txn-ops=1"]).start();
+    let mut mirror = begin(source, &["make-mirror", "--prefix=/z/", &destination.endpoint]);
+    until("both keys are copied", || {
+        run(&destination, &["get", "--prefix", "/z/"]).1 == "/z/1\na\n/z/2\nb\n"
+    });
+    mirror.kill().unwrap();
+    mirror.wait().unwrap();
 }

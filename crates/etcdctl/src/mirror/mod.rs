@@ -68,6 +68,7 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         new_prefix,
         prefix,
         max_operations: usize::try_from(max_operations).unwrap_or(usize::MAX).max(1),
+        is_following: false,
         operations: Vec::new(),
         copied: 0,
         progress: Progress::new(),
@@ -87,6 +88,8 @@ struct Mirror {
     new_prefix: String,
     quota_key: QuotaKey,
     max_operations: usize,
+    /// The initial copy is over, so the queued operations belong to one revision.
+    is_following: bool,
     /// The operations of the next transaction at the destination.
     operations: Vec<RequestOp>,
     copied: u64,
@@ -158,6 +161,7 @@ impl Mirror {
 
     /// Mirrors every change from `start_revision` on. Returns only on an error.
     async fn follow(&mut self, start_revision: i64) -> Exit {
+        self.is_following = true;
         let (key, range_end) = self.range();
         let request = WatchCreateRequest {
             key,
@@ -227,12 +231,18 @@ impl Mirror {
         if success.is_empty() {
             return Ok(());
         }
-        self.copied += success.len() as u64;
         let txn = TxnRequest {
             success,
             ..TxnRequest::default()
         };
         if let Err(error) = self.destination.txn(&txn).await {
+            if error.is(Error::TooManyOps) && !self.is_following && txn.success.len() > 1 {
+                for half in txn.success.chunks(txn.success.len().div_ceil(2)) {
+                    self.operations = half.to_vec();
+                    Box::pin(self.send()).await?;
+                }
+                return Ok(());
+            }
             // Quotas are approximate, so the source can hold more than its own quotas admit here.
             if !error.message.starts_with(quotas::REJECTED) {
                 return Err(error.into());
@@ -245,6 +255,7 @@ impl Mirror {
             self.quota_key.copy(Some(settings)).await;
             result?;
         }
+        self.copied += txn.success.len() as u64;
         self.progress.show(|| format!("{} keys copied", self.copied));
         Ok(())
     }
