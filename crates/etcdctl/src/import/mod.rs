@@ -3,6 +3,7 @@
 //! Writes are conditional on the state that was read, so a concurrent change is not overwritten, and an interrupted
 //! import can be repeated.
 
+mod compression;
 mod kubernetes;
 
 use std::collections::HashMap;
@@ -74,9 +75,17 @@ fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
     Ok(file.range(get(&key.key)).map_err(unreadable)?.pop().expect("the file has this key"))
 }
 
+/// Only for inspection: the import writes the stored value.
+fn load_expanded(file: &Keys, key: &KeyValue) -> Result<Bytes, Exit> {
+    compression::expand(load(file, key)?.value).ok_or_else(|| {
+        let key = printable(&key.key);
+        Exit::new(ERROR, format!("Kubernetes has compressed {key} in an unknown way, so its owners cannot be checked: use a later etcdctl"))
+    })
+}
+
 /// Sorts the keys for the import. Returns a PersistentVolumeClaim that no order protects from running controllers.
 fn order(file: &Keys, keys: &mut Vec<KeyValue>, namespace: Option<&Namespace<'_>>) -> Result<Option<Bytes>, Exit> {
-    let objects = keys.iter().map(|key| Ok(Object::read(&load(file, key)?.value)));
+    let objects = keys.iter().map(|key| Ok(Object::read(&load_expanded(file, key)?)));
     let ranks = kubernetes::ranks(&objects.collect::<Result<Vec<_>, Exit>>()?);
     let mut ranked: Vec<(u32, KeyValue)> = ranks.into_iter().zip(keys.drain(..)).collect();
     ranked.sort_by_cached_key(|(rank, kv)| {
@@ -99,7 +108,7 @@ fn check_not_terminating(file: &Keys, keys: &[KeyValue], namespace: &str) -> Res
     let Some(object) = keys.iter().find(|kv| kv.key.ends_with(suffix.as_bytes())) else {
         return Ok(());
     };
-    let value = file.range(get(&object.key)).map_err(unreadable)?.pop().unwrap_or_default().value;
+    let value = load_expanded(file, object)?;
     if !PHASES.iter().any(|phase| value.windows(phase.len()).any(|window| window == *phase)) {
         return Ok(());
     }
