@@ -250,6 +250,11 @@ pub struct Config {
     /// This member is meant to stay a learner.
     pub standby: bool,
     pub stay_when_removed: bool,
+    #[doc(hidden)]
+    pub strict_bootstrap: bool,
+    /// Empty leaves authentication as it is.
+    #[doc(hidden)]
+    pub bootstrap_auth_dir: String,
     /// The member's failure domain; empty if it is not known.
     pub zone: String,
     // features

@@ -100,10 +100,13 @@ fn check_auto_join(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Each of these settings could make a shadow a voter.
+/// Each of these settings could make a shadow a voter, or let it change its cluster.
 fn check_shadow(config: &Config) -> Result<(), Invalid> {
     if config.shadow && (config.auto_join || config.force_new_cluster) {
         return invalid("--shadow cannot be combined with --auto-join or --force-new-cluster");
+    }
+    if config.shadow && !config.bootstrap_auth_dir.is_empty() {
+        return invalid("--shadow cannot be combined with --bootstrap-auth-dir");
     }
     if config.shadow && config.initial_cluster_state != "existing" {
         return invalid(

@@ -102,6 +102,13 @@ pub(super) const OWN: &[Flag] = &[
          az://container/prefix. Set it on every member. Empty disables backups.",
     ),
     flag(
+        "bootstrap-auth-dir",
+        Text(|c| &mut c.bootstrap_auth_dir),
+        "",
+        "If authentication is off at startup, enable it before serving clients, from the files root-password and \
+         clients.json in this directory. Existing users keep their passwords. Empty disables this.",
+    ),
+    flag(
         "leader-priority",
         Uint(|c| &mut c.leader_priority),
         "50",
@@ -141,6 +148,13 @@ pub(super) const OWN: &[Flag] = &[
         "false",
         "After this member is removed from the cluster, wait for SIGTERM instead of exiting. For a supervisor that restarts \
          every process, such as the kubelet.",
+    ),
+    flag(
+        "strict-bootstrap",
+        Bool(|c| &mut c.strict_bootstrap),
+        "false",
+        "Without data, form a cluster only if all members of --initial-cluster respond that they are empty, and \
+         --backup-to holds no backup. Otherwise wait until an operator adds this member.",
     ),
     flag(
         "zone",

@@ -1,4 +1,6 @@
 //! The steps of a member without usable data under `--auto-join`. [`crate::join::next_step`] decides among them.
+//! Under `--strict-bootstrap`, an empty member takes the same steps, but waits for an operator instead of asking the
+//! leader.
 //!
 //! Invariants:
 //!
@@ -165,9 +167,27 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
     })
 }
 
+/// The reason to wait if only an operator can admit this process.
+fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
+    let (name, urls) = (&config.name, config.peer_urls.join(","));
+    if cluster.awaits(&config.peer_urls) {
+        "its cluster lists it as a new member, but has no quorum to confirm that".to_owned()
+    } else if cluster.members.iter().any(|member| member.name == *name) {
+        format!(
+            "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run: etcdctl \
+             member replace {name} --peer-urls={urls}"
+        )
+    } else {
+        format!("its cluster does not list it. To add it, run: etcdctl member add {name} --learner --peer-urls={urls}")
+    }
+}
+
 impl Lifecycle {
     pub(super) fn begin_join(&mut self, unusable: Option<Quarantine>) -> Action {
-        assert!(self.config.auto_join, "only --auto-join lets a member join on its own");
+        assert!(
+            self.config.auto_join || unusable.is_none(),
+            "only --auto-join replaces a member's data"
+        );
         self.enter(Phase::Joining);
         let join = Box::new(Join {
             stage: Stage::List,
@@ -197,6 +217,8 @@ impl Lifecycle {
                 self.survey(join, Duration::ZERO, &[])
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
+            // The same settings must form the same cluster with etcd members.
+            (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join => self.form(*join),
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
@@ -269,6 +291,15 @@ impl Lifecycle {
                 let reasons: Vec<String> = answers.doubts.into_iter().chain([reason]).collect();
                 self.wait_to_join(join, reasons.join(". Also, "), POLL_INTERVAL)
             }
+            Step::Ask(cluster) if !self.config.auto_join => {
+                let lost = if is_current {
+                    None
+                } else {
+                    lost_quorum(&self.config.name, &cluster, &answers)
+                };
+                let reason = lost.unwrap_or_else(|| manual_admission(&self.config, &cluster));
+                self.wait_to_join(join, reason, REFUSAL_INTERVAL)
+            }
             Step::Form { is_first: true } => self.found(join),
             Step::Form { is_first: false } => self.form(*join),
             Step::Start(_) | Step::Ask(_) if survey.local.free_bytes < needed => {
@@ -340,6 +371,7 @@ impl Lifecycle {
     }
 
     fn ask_leader(&mut self, join: Box<Join>, cluster: ExistingCluster) -> Action {
+        assert!(self.config.auto_join, "only --auto-join lets a member join on its own");
         assert_eq!(join.accepted, Some(cluster.cluster_id), "only the intended cluster is asked");
         let action = Action::Ask {
             cluster: cluster.clone(),

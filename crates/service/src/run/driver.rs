@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use config::InitialCluster;
 use config::internal::Feature;
-use config::startup::Prepared;
+use config::startup::{Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
 use member::bootstrap::OpenError;
 use member::internal::lifecycle::{
@@ -19,6 +19,7 @@ use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
 
 use super::actions::Process;
+use super::initial_auth::InitialAuth;
 use super::open::{self, Sockets};
 use super::running::{Notice, RunningMember};
 use super::waiting::{Shown, Waiting};
@@ -189,6 +190,8 @@ impl<'a> Driver<'a> {
     }
 
     async fn open_and_run(&mut self, entry: Entry) -> Result<Event, RunError> {
+        let auth = InitialAuth::read(&self.process.prepared.config)
+            .map_err(|reason| Refusal::Start(format!("--bootstrap-auth-dir: {reason}")))?;
         let opened = match open::open(&self.process.prepared, &self.process.peers, entry).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(event)) => return Ok(event),
@@ -206,7 +209,7 @@ impl<'a> Driver<'a> {
         let sockets = self.sockets.as_ref().expect("the process continues").try_clone()?;
         self.process.waiting = None;
         let member = RunningMember::start(assembled, sockets, limiter).await?;
-        self.notices = Some(member.notices());
+        self.notices = Some(member.notices(auth));
         self.process.member = Some(member);
         Ok(Event::Started(contact))
     }

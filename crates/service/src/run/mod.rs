@@ -3,6 +3,7 @@
 mod actions;
 mod assemble;
 mod driver;
+mod initial_auth;
 mod listeners;
 mod open;
 mod running;

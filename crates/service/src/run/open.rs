@@ -126,7 +126,10 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
     let prepared = discovery::join(prepared).await?.unwrap_or_else(|| prepared.clone());
     let config = &prepared.config;
     let (clock, disk, peers) = (OsClock::default(), disk(config), peers.clone());
-    let existing = if prepared.member_initialized || config.auto_join {
+    // A shadow forms no cluster anyway, and a discovery token forms only one.
+    let is_strict = config.strict_bootstrap && !config.shadow && config.discovery_endpoints.is_empty();
+    let surveys_peers = config.auto_join || is_strict;
+    let existing = if prepared.member_initialized || surveys_peers {
         None
     } else {
         join::fetch_existing_cluster(config, &prepared.initial_cluster, &peers).await?
@@ -146,9 +149,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
         checked.map_err(RunError::Peers)?;
     }
     match &entry {
-        Entry::Stored
-            if config.auto_join && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? =>
-        {
+        Entry::Stored if surveys_peers && !config.force_new_cluster && bootstrap::is_empty(&disk, &member_config)? => {
             return Ok(Err(Event::Empty));
         }
         Entry::Join(cluster) => {

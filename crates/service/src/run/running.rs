@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 
 use super::RunError;
 use super::assemble::Assembled;
+use super::initial_auth::InitialAuth;
 use super::listeners::ClientListeners;
 use super::open::{Sockets, unix_time};
 use crate::background;
@@ -158,7 +159,7 @@ impl RunningMember {
     }
 
     /// Call it once.
-    pub fn notices(&self) -> mpsc::UnboundedReceiver<Notice> {
+    pub fn notices(&self, auth: Option<InitialAuth>) -> mpsc::UnboundedReceiver<Notice> {
         let (sender, notices) = mpsc::unbounded_channel();
         let (node, removal) = (self.node.clone(), sender.clone());
         tokio::spawn(async move {
@@ -170,6 +171,9 @@ impl RunningMember {
         let threshold = self.prepared.config.bootstrap_defrag_threshold_megabytes;
         tokio::spawn(async move {
             ready.await;
+            if let Some(auth) = auth {
+                auth.enforce(&node).await;
+            }
             defragment_at_startup(&node, threshold).await;
             let _ = sender.send(Notice::Ready);
         });

@@ -1,0 +1,59 @@
+//! `--strict-bootstrap`: settings that form their cluster only once.
+
+use api::pb::etcdserverpb as pb;
+use testkit::cluster::Cluster;
+use testkit::wait::until;
+
+use crate::auto_join::{wait_for_line, wait_for_voters};
+use crate::client_failover::client_of;
+
+async fn with_a_key(dir: &std::path::Path) -> Cluster {
+    let cluster = Cluster::start_with(dir, None, &[("strict-bootstrap", "true")]);
+    wait_for_voters(&cluster, 3, 0).await;
+    cluster.put(0, "key", "value").await;
+    cluster
+}
+
+fn erase(cluster: &mut Cluster, index: usize) {
+    cluster.kill(index);
+    std::fs::remove_dir_all(&cluster.specs[index].data_dir).unwrap();
+    std::fs::write(&cluster.specs[index].log, "").unwrap();
+}
+
+#[tokio::test]
+async fn two_emptied_members_wait_for_a_stopped_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = with_a_key(dir.path()).await;
+    cluster.kill(2);
+    (0..2).for_each(|index| erase(&mut cluster, index));
+    (0..2).for_each(|index| cluster.restart(index));
+    wait_for_line(&cluster, 0, "these members may have data: m2;").await;
+    cluster.restart(2);
+    wait_for_line(&cluster, 0, "run etcdutl recover on a survivor").await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_emptied_member_waits_until_an_operator_adds_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = with_a_key(dir.path()).await;
+    let id = cluster.status(2).await.header.unwrap().member_id;
+    erase(&mut cluster, 2);
+    cluster.restart(2);
+    let url = format!("http://127.0.0.1:{}", cluster.specs[2].peer_port);
+    wait_for_line(&cluster, 2, &format!("etcdctl member replace m2 --peer-urls={url}")).await;
+
+    let client = client_of(&[cluster.members[0].as_ref().unwrap()]);
+    until(
+        async || client.member_remove(&pb::MemberRemoveRequest { id }).await,
+        || cluster.log(0),
+    )
+    .await;
+    wait_for_line(&cluster, 2, "etcdctl member add m2 --learner").await;
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![url],
+        is_learner: true,
+    };
+    until(async || client.member_add(&request).await, || cluster.log(0)).await;
+    assert_eq!(cluster.get(2, "key", true).await.unwrap(), "value");
+}
