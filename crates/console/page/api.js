@@ -22,7 +22,8 @@
  * @typedef {{id: string, clientUrls: string[], peerUrls: string[], zone: string | null, uptimeSeconds: number | null,
  *   cpuCores: number | null, memory: Use, dataDisk: Use, walDisk: Use, descriptors: Use, watchers: number | null,
  *   repairedSecondsAgo: number | null, links: Link[]}} Details
- * @typedef {{id: string, endpoint: string | null, diagnosis: Diagnosis, details: Details[], reports: Report[],
+ * @typedef {{member: string, flag: string, expirySeconds: number, issuer: string | null}} Certificate
+ * @typedef {{id: string, endpoint: string | null, diagnosis: Diagnosis, details: Details[], certificates: Certificate[], reports: Report[],
  *   isRedacted: boolean, isQuick: boolean, time: number}} Cluster
  * @typedef {{name: string, keys: number, liveBytes: number, historyBytes: number, quotaPermille?: number | null}} SpaceRow
  * @typedef {{rows: SpaceRow[], other: SpaceRow}} Space

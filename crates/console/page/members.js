@@ -77,6 +77,17 @@ function resources(cluster) {
 }
 
 /** @param {Cluster} cluster */
+function certificates(cluster) {
+  const rows = cluster.certificates.map(({ member, flag, expirySeconds, issuer }) => [
+    h("strong", "nowrap", member),
+    h("span", "mono nowrap", `--${flag}`),
+    h("span", "nowrap", new Date(expirySeconds * 1000).toJSON()?.slice(0, 10) ?? "–"),
+    issuer ?? "–",
+  ]);
+  return rows.length > 0 && card("Certificates", "A CA file shows the CAs in it", table(["Member", "File", "Expires", "Issuer"], rows));
+}
+
+/** @param {Cluster} cluster */
 function links(cluster) {
   const all = described(cluster);
   /** @type {(from: Details, to: string) => import("./ui.js").Child} */
@@ -152,5 +163,5 @@ function page(root, id) {
 export function members(root, _, id) {
   if (id) return page(root, id);
   const none = h("div", "card", empty("No member responds", "The overview lists the errors.", "critical"));
-  return { update: (cluster) => fill(root, ...(cluster.details.length ? [resources(cluster), links(cluster)] : [none])) };
+  return { update: (cluster) => fill(root, ...(cluster.details.length ? [resources(cluster), links(cluster), certificates(cluster)] : [none])) };
 }

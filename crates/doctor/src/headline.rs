@@ -2,6 +2,7 @@
 
 use crate::Finding;
 use crate::cluster::{Cluster, Member, State};
+use crate::margin::{spare_voters, why_not_working};
 use crate::render::count;
 use crate::rules::{Findings, missing_proof, names, zone_summary};
 
@@ -42,8 +43,7 @@ impl<'d, 'e> Headline<'d, 'e> {
     }
 
     fn working(&self) -> impl Iterator<Item = &'d Member<'e>> {
-        let works =
-            |member: &&Member<'_>| member.is_up() && member.serves_reads() && self.disabling_finding(member).is_none();
+        let works = |member: &&Member<'_>| why_not_working(self, member).is_none();
         self.cluster.voters().filter(works).filter(|member| !self.is_unknown(member))
     }
 
@@ -61,7 +61,7 @@ impl<'d, 'e> Headline<'d, 'e> {
         let (working, quorum) = (self.working().count(), self.cluster.quorum());
         let unknown = self.cluster.voters().filter(|member| self.is_unknown(member)).count();
         let has_quorum = working >= quorum || self.cluster.serves_reads() && working + unknown >= quorum;
-        has_quorum.then(|| working.saturating_sub(quorum))
+        has_quorum.then(|| spare_voters(self.cluster, &self.working().collect::<Vec<_>>()))
     }
 
     pub fn text(&self) -> String {
@@ -84,6 +84,11 @@ impl<'d, 'e> Headline<'d, 'e> {
                 format!(" The cluster may not survive a further failure ({known} of {total} known to work).")
             }
             None => format!(" Too few members work ({voters})."),
+            Some(0) if self.working().count() > self.cluster.quorum() => {
+                format!(
+                    " The cluster may not survive a further failure ({voters}), because not all links have proved to work."
+                )
+            }
             Some(0) => format!(" The cluster survives no further failure ({voters})."),
             Some(spare) => format!(
                 " The cluster survives {} ({voters}).{}",

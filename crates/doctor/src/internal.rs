@@ -1,5 +1,6 @@
 //! For Quorate's other crates only. No release promises these items.
 
+pub use crate::certificates::{CertificateSummary, certificates};
 pub use crate::evidence::{Identity, PeerAccess, PeerPort};
 
 /// Begins the error of an HTTP request to a process that has no running member. Its reason follows.

@@ -8,12 +8,14 @@
 //! - Evidence is untrusted. No text in a diagnosis has a control character, and no command quotes a name.
 
 mod agreement;
+mod certificates;
 mod cluster;
 mod details;
 mod evidence;
 mod headline;
 #[doc(hidden)]
 pub mod internal;
+mod margin;
 mod metrics;
 mod render;
 mod rules;

@@ -3,6 +3,7 @@
 //! It is as strict as Go's parser, so that etcd and Quorate reject the same encodings.
 
 use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name, X509Version};
 
@@ -107,6 +108,21 @@ impl Certificate {
     /// The DER-encoded subject.
     pub fn subject(&self) -> &[u8] {
         &self.subject
+    }
+
+    /// The issuer's common name, or else its whole name, and bytes that tell it from another CA of that name.
+    #[doc(hidden)]
+    pub fn describe_issuer(&self) -> (String, Vec<u8>) {
+        let (_, parsed) = X509Certificate::from_der(&self.der).expect("it was parsed before");
+        let common_name = parsed.issuer.iter_common_name().last().and_then(|name| name.as_str().ok());
+        let key_id = parsed.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
+            _ => None,
+        });
+        (
+            common_name.map_or_else(|| parsed.issuer.to_string(), str::to_owned),
+            [&self.issuer, key_id.unwrap_or_default()].concat(),
+        )
     }
 
     /// The serial number's bytes, without leading zeros.

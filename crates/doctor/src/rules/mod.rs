@@ -16,6 +16,7 @@ mod peer_ports;
 mod proof;
 mod quotas;
 mod resources;
+mod rotation;
 mod settings;
 mod shadow;
 mod split;
@@ -113,6 +114,8 @@ const RULES: &[Rule] = &[
     symptoms::slowness,
     membership::elections,
     damage::repaired,
+    shadow::promoted,
+    rotation::unequal_cas,
     settings::expiring_certificates,
     quotas::not_enforced,
     quotas::covering_kubernetes,

@@ -97,3 +97,25 @@ fn describe(cluster: &Cluster<'_>, shadow: &Member<'_>) -> Finding {
 pub(super) fn trial(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     cluster.shadows.iter().map(|shadow| describe(cluster, shadow)).collect()
 }
+
+/// Without the shadow's endpoint, the only sign is a running voter that has published no client URL.
+pub(super) fn promoted(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+    let describe = |voter: &Member<'_>| {
+        let is_unadvertised = voter.info.is_some_and(|info| !info.name.is_empty() && info.client_urls.is_empty());
+        let sign = if voter.last("quorate_shadow_comparisons_total").is_some() {
+            "This shadow was promoted."
+        } else if is_unadvertised && voter.state == State::Heard && cluster.serves_reads() {
+            "This voter runs without a client URL, so it is probably a shadow that was promoted."
+        } else {
+            return None;
+        };
+        let evidence = format!("{sign} It counts towards the quorum, so its failure can stop the cluster.");
+        let advice = format!(
+            "Keep it running. If it leads, move leadership away. Then run `etcdctl member remove {}`. Do not repeat the \
+             trial if a program promotes learners here, as k3s and RKE2 do.",
+            voter.id
+        );
+        Some(finding("shadow-promoted", Severity::Warning, Some(voter), &evidence, &advice))
+    };
+    cluster.voters().filter_map(describe).collect()
+}

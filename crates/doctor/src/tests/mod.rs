@@ -5,6 +5,7 @@ mod peer_ports;
 mod proof;
 mod relay;
 mod resources;
+mod rotation;
 mod servers;
 mod shadow;
 mod split;
@@ -36,6 +37,9 @@ fn probe(id: u64) -> Probe {
         );
         for other in (1..=3).filter(|other| *other != id && (id == 1 || *other == 1)) {
             text += &format!("etcd_network_peer_received_bytes_total{{From=\"{other}\"}} {n}\n");
+        }
+        for other in (1..=3).filter(|other| *other != id) {
+            text += &format!("etcd_network_active_peers{{Remote=\"{other}\"}} 1\n");
         }
         Scrape::parse(&text, 2000 * n).unwrap()
     };

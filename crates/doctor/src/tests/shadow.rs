@@ -76,3 +76,12 @@ fn a_shadow_that_hangs_in_a_snapshot_is_critical() {
         "{finding:?}"
     );
 }
+
+#[test]
+fn a_promoted_shadow_is_reported_with_or_without_its_endpoint() {
+    let mut evidence = with_shadow();
+    evidence.members[3].is_learner = false;
+    assert!(found(&evidence).contains(&"shadow-promoted shadow".to_owned()));
+    evidence.probes.pop();
+    assert!(found(&evidence).contains(&"shadow-promoted shadow".to_owned()));
+}

@@ -3,22 +3,6 @@
 use super::*;
 use crate::stopping::{Refusal, check, inconclusive_failure};
 
-/// Three members that are all connected to each other.
-fn healthy() -> Evidence {
-    let mut evidence = super::healthy();
-    for id in 1..=3 {
-        for other in (1..=3).filter(|other| *other != id) {
-            set(
-                &mut evidence,
-                id,
-                &format!("etcd_network_active_peers{{Remote=\"{other}\"}}"),
-                [1.0; 2],
-            );
-        }
-    }
-    evidence
-}
-
 fn verdict(evidence: &Evidence, names: &[&str]) -> Result<String, Refusal> {
     check(evidence, &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
 }
@@ -64,6 +48,7 @@ fn a_member_counts_only_with_the_whole_proof() {
         set(&mut evidence, 1, metrics::REVISION, [70.0; 2]);
         fault(&mut evidence);
         assert!(verdict(&evidence, &["m1"]).is_err(), "fault {n}");
+        assert!(diagnose(&evidence).failures_tolerated < Some(1), "fault {n}");
     }
 }
 

@@ -189,6 +189,11 @@ struct Examination<'c> {
     errors: RefCell<BTreeMap<String, String>>,
 }
 
+fn is_tls_error(error: &str) -> bool {
+    !error.starts_with(doctor::internal::WAITING)
+        && ["tls: ", "x509: ", "fatal alert"].iter().any(|mark| error.contains(mark))
+}
+
 impl Examination<'_> {
     async fn run(self, window: Duration) -> Probe {
         let mut probe = Probe::default();
@@ -229,7 +234,12 @@ impl Examination<'_> {
                 probe.has_prefix_quotas = self.exists(quotas::KEY, &self.connection.has_prefix_quotas).await;
             }
         } else if self.is_grpc_silent() {
-            probe.accepts_connections = self.connection.accepts_connections().await;
+            // A member without a quorum holds gRPC connections before their handshake, but not the doctor's HTTP ones.
+            let of_http = self.errors.borrow().get("/metrics").cloned();
+            match of_http.filter(|error| is_tls_error(error)) {
+                Some(error) => drop(self.errors.borrow_mut().insert("Status".to_owned(), error)),
+                None => probe.accepts_connections = self.connection.accepts_connections().await,
+            }
         }
         probe.errors = self.errors.into_inner();
         probe

@@ -4,6 +4,7 @@
 mod examine;
 mod members;
 mod ok_to_stop;
+mod output;
 mod peer_ports;
 mod responders;
 mod screen;
@@ -14,7 +15,7 @@ mod verify;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use compat::{errno, gojson};
+use compat::errno;
 use doctor::Evidence;
 use etcdutl::print::shell_word;
 
@@ -75,9 +76,13 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
         };
         print::to_stderr(&format!("Examined at {}\n", time.rfc3339()));
     }
+    let output = output::Output {
+        diagnosis: &diagnosis,
+        certificates: doctor::internal::certificates(&evidence),
+    };
     match printer.format {
-        Format::Json => print::out((gojson::encode(&diagnosis) + "\n").as_bytes()),
-        _ => print::out(diagnosis.to_string().as_bytes()),
+        Format::Json => print::out(output.json().as_bytes()),
+        _ => print::out(output.text().as_bytes()),
     }
     if let Some(path) = save {
         crate::snapshot::write_file(Path::new(&path), &evidence.to_bundle())?;

@@ -56,7 +56,7 @@ async fn top(mut context: Context) -> Result<(), Exit> {
     Ok(())
 }
 
-/// The headings and the rows. The name comes last, since its width is unbounded.
+/// The headings, and the rows that show a figure. The name comes last, since its width is unbounded.
 fn cells(query: &Query, usage: &Usage, is_wide: bool) -> (Vec<String>, Vec<Vec<String>>) {
     let columns = query
         .columns()
@@ -66,8 +66,12 @@ fn cells(query: &Query, usage: &Usage, is_wide: bool) -> (Vec<String>, Vec<Vec<S
         .clone()
         .map(|column| column.heading.to_owned())
         .chain([query.by.to_uppercase()]);
-    let other = Some((&usage.other, "(other)".to_owned())).filter(|(other, _)| !other.is_empty());
-    let rows = usage.rows.iter().map(|row| (row, query.label(row))).chain(other);
+    let rows = usage
+        .rows
+        .iter()
+        .map(|row| (row, query.label(row)))
+        .chain([(&usage.other, "(other)".to_owned())]);
+    let rows = rows.filter(|(row, _)| columns.clone().any(|column| column.cell(row) != "-"));
     (
         headings.collect(),
         rows.map(|(row, name)| columns.clone().map(|column| column.cell(row)).chain([name]).collect())

@@ -1,15 +1,21 @@
-//! Publishes when the member's certificates expire. It rereads the files, since they are rotated without a restart.
+//! Publishes the validity and the issuers of the member's certificates. It rereads the files, since they are rotated
+//! without a restart.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::pb::quorate::Certificate;
 use config::Config;
+use telemetry::metrics::Metrics;
 
 use crate::node::Node;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Shorter than an examination by the doctor, which an operator starts right after replacing the files.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A file can have all the CAs of the operating system.
+const MAX_NAMES: usize = 4;
 
 /// The flags that name certificate files, with their values.
 pub fn files(config: &Config) -> Vec<(&'static str, String)> {
@@ -36,37 +42,118 @@ pub fn files(config: &Config) -> Vec<(&'static str, String)> {
     files
 }
 
-/// A chain expires with its earliest certificate. A CA bundle may keep an old CA during a rotation, so its latest
-/// expiry applies.
-fn validity(flag: &str, path: &str) -> Option<Range<i64>> {
-    // A pipe would block, and was read at startup.
-    let text = std::fs::metadata(path).ok()?.is_file().then(|| std::fs::read(path).ok())??;
-    let blocks = x509::pem::blocks(&text);
-    let certificates = blocks.iter().filter_map(|block| x509::Certificate::read(&block.content).ok());
-    let periods = certificates.map(|certificate| certificate.valid_from()..certificate.expiry());
-    if flag.ends_with("ca-file") {
-        periods.max_by_key(|period| period.end)
-    } else {
-        periods.min_by_key(|period| period.end)
+struct Summary {
+    validity: Range<i64>,
+    /// The name of each CA, by its identity.
+    issuers: BTreeMap<Vec<u8>, String>,
+}
+
+impl Summary {
+    /// A chain expires with its earliest certificate. A CA bundle may keep an old CA during a rotation, so its latest
+    /// expiry applies.
+    fn parse(flag: &str, text: &[u8]) -> Option<Summary> {
+        let blocks = x509::pem::blocks(text);
+        let certificates: Vec<_> = blocks.iter().filter_map(|it| x509::Certificate::read(&it.content).ok()).collect();
+        let periods = certificates
+            .iter()
+            .map(|certificate| certificate.valid_from()..certificate.expiry());
+        if flag.ends_with("ca-file") {
+            let describe = |ca: &x509::Certificate| (ca.key_info().to_vec(), ca.common_name().to_owned());
+            return Some(Summary {
+                validity: periods.max_by_key(|period| period.end)?,
+                issuers: certificates.iter().map(describe).collect(),
+            });
+        }
+        let leaf = certificates.first()?;
+        let (name, identity) = leaf.describe_issuer();
+        let is_self_signed = identity.starts_with(leaf.subject());
+        Some(Summary {
+            validity: periods.min_by_key(|period| period.end)?,
+            issuers: (!is_self_signed).then_some((identity, name)).into_iter().collect(),
+        })
+    }
+
+    /// The labels `id` and `names`.
+    fn labels(&self) -> [String; 2] {
+        let identities: Vec<u8> = self.issuers.keys().flatten().copied().collect();
+        let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &identities);
+        let mut names: Vec<&str> = self.issuers.values().map(String::as_str).collect();
+        names.sort_unstable();
+        if names.len() > MAX_NAMES {
+            names.splice(MAX_NAMES.., ["and others"]);
+        }
+        [
+            hash.as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect(),
+            names.join("; "),
+        ]
     }
 }
 
-pub async fn monitor(node: Arc<Node>, files: Vec<(&'static str, String)>) {
-    let mut known = std::collections::BTreeMap::new();
-    while !files.is_empty() {
-        for (flag, path) in files.clone() {
-            // While a file is unreadable, the member keeps using what it last read.
-            if let Ok(Some(period)) = tokio::task::spawn_blocking(move || validity(flag, &path)).await {
-                node.metrics().certificate_start_time_seconds.with(&[flag]).set(period.start);
-                node.metrics().certificate_expiry_time_seconds.with(&[flag]).set(period.end);
-                known.insert(flag, period.end);
-            }
+struct Watched {
+    flag: &'static str,
+    path: String,
+    text: Vec<u8>,
+    /// While a file is unreadable, the member keeps using what it last read.
+    summary: Option<Summary>,
+}
+
+impl Watched {
+    fn refresh(&mut self, metrics: &Metrics) {
+        // A pipe would block, and was read at startup.
+        if !std::fs::metadata(&self.path).is_ok_and(|metadata| metadata.is_file()) {
+            return;
         }
-        let certificate = |(flag, expiry): (&&str, &i64)| Certificate {
-            flag: (*flag).to_owned(),
-            expiry_seconds: *expiry,
+        match std::fs::read(&self.path) {
+            Ok(text) if text != self.text => self.text = text,
+            _ => return,
+        }
+        let Some(summary) = Summary::parse(self.flag, &self.text) else {
+            return;
         };
-        *node.diagnostics().certificates.lock() = known.iter().map(certificate).collect();
+        metrics
+            .certificate_start_time_seconds
+            .with(&[self.flag])
+            .set(summary.validity.start);
+        metrics.certificate_expiry_time_seconds.with(&[self.flag]).set(summary.validity.end);
+        if let Some([id, names]) = self.summary.as_ref().map(Summary::labels) {
+            metrics.certificate_issuers.remove(&[self.flag, &id, &names]);
+        }
+        let [id, names] = summary.labels();
+        metrics
+            .certificate_issuers
+            .with(&[self.flag, &id, &names])
+            .set(summary.issuers.len() as i64);
+        self.summary = Some(summary);
+    }
+
+    fn report(&self) -> Option<Certificate> {
+        Some(Certificate {
+            flag: self.flag.to_owned(),
+            expiry_seconds: self.summary.as_ref()?.validity.end,
+        })
+    }
+}
+
+pub async fn monitor(node: Arc<Node>, mut files: Vec<(&'static str, String)>) {
+    files.sort();
+    let watch = |(flag, path)| Watched {
+        flag,
+        path,
+        text: Vec::new(),
+        summary: None,
+    };
+    let mut files: Vec<Watched> = files.into_iter().map(watch).collect();
+    while !files.is_empty() {
+        let node = node.clone();
+        let refresh = move || {
+            files.iter_mut().for_each(|file| file.refresh(node.metrics()));
+            *node.diagnostics().certificates.lock() = files.iter().filter_map(Watched::report).collect();
+            files
+        };
+        let Ok(refreshed) = tokio::task::spawn_blocking(refresh).await else {
+            return;
+        };
+        files = refreshed;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -220,6 +220,8 @@ list! {
     build_info: gauge(&["commit", "version"]) = "quorate_build_info", "Quorate's own version and commit. The value is 1.";
     certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
     #[doc(hidden)]
+    certificate_issuers: gauge(&["flag", "id", "names"]) = "quorate_certificate_issuers", "The number of CAs in the CA file of a flag. For a certificate it is 1, or 0 if it is self-signed. The labels name those CAs, and id is equal for equal CAs.";
+    #[doc(hidden)]
     certificate_start_time_seconds: gauge(&["flag"]) = "quorate_certificate_start_time_seconds", "The Unix time from which that certificate is valid.";
     disk_available_bytes: gauge(&["dir"]) = "quorate_disk_available_bytes", "The free space for this member on the file system of a directory: data or wal.";
     disk_fill_bytes_per_second: gauge(&["dir"]) = "quorate_disk_fill_bytes_per_second", "How fast that free space shrank in the slower half of the last 10 minutes; 0 until they have passed.";
