@@ -1,4 +1,7 @@
-{{/* Refusals before Helm changes anything. Each names the way out. */}}
+{{/*
+Refusals that need only the values, or objects that the hook cannot read. Each names the way out. The rules about running
+members are in the hook, `etcdctl chart prepare-upgrade`, which rollbacks and Argo CD run too.
+*/}}
 
 {{- define "quorate.checkValues" }}
 {{- $values := .Values }}
@@ -94,35 +97,6 @@
 {{- end }}
 {{- end }}
 
-{{/* The chart never disables authentication, so it must keep a way to log in. */}}
-{{- define "quorate.checkAuthentication" }}
-{{- $canLogIn := or .Facts.byCertificate .Facts.passwordSecret }}
-{{- if and (eq (dig "rbac" "" .Facts.config) "true") (not $canLogIn) (not .Values.safety.force) }}
-{{- fail (printf "authentication would stay on, and these values give root neither a certificate nor a password. To turn it off, run \"kubectl --namespace %s exec %s-0 -- etcdctl auth disable\", and upgrade with safety.force=true" .Release.Namespace .Facts.fullname) }}
-{{- end }}
-{{- end }}
-
-{{/* Members with certificates of different CAs cannot connect, so no rolling restart can change the peers' CA. */}}
-{{- define "quorate.checkPeerCertificates" }}
-{{- $wanted := (include "quorate.certificateVolume" (list . "peer" false) | fromYamlArray | first).secret.secretName }}
-{{- $isIssued := not .Values.tls.existingSecrets.peer }}
-{{- range $pod := .Values.safety.force | ternary dict .Facts.pods }}
-{{- range $pod.spec.volumes }}
-{{- if and (eq .name "peer") .secret }}
-{{- $secret := lookup "v1" "Secret" $.Release.Namespace .secret.secretName }}
-{{- $isManaged := hasKey (dig "metadata" "annotations" dict $secret) "cert-manager.io/certificate-name" }}
-{{- $isGenerated := hasKey (dig "metadata" "annotations" dict $secret) "quorate/subject" }}
-{{- $changesProvider := and $isIssued (eq $.Values.tls.provider "generated" | ternary $isManaged $isGenerated) }}
-{{- /* Helm would delete a generated Secret that the chart no longer issues. */}}
-{{- $isDropped := and $isGenerated (not $isIssued) (eq .secret.secretName (print $.Facts.fullname "-peer")) }}
-{{- if or (ne .secret.secretName $wanted) $changesProvider $isDropped }}
-{{- fail (printf "the peers' certificate would come from another source, and restarted members could not reach the others. Stop all members with \"%s\", which keeps the claims, and upgrade again. If the CA stays the same, set safety.force=true" (include "quorate.deleteCommand" $)) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{/* Kubernetes rewrites a quantity, such as 0.5Gi as 512Mi. */}}
 {{- define "quorate.bytes" -}}
 {{- $number := regexFind "^[0-9.]+(e[0-9]+)?" . }}
@@ -202,8 +176,8 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- end }}
 {{- end }}
 
-{{/* Refuses by the pods' readiness, which is what Kubernetes acts on. The hook then asks the members themselves. */}}
-{{- define "quorate.checkQuorum" }}
+{{/* Without a ready pod, the hook has no member to ask. */}}
+{{- define "quorate.checkStoppedCluster" }}
 {{- $facts := .Facts }}
 {{- $replicas := int .Values.replicas }}
 {{- $delete := include "quorate.deleteCommand" . }}
@@ -211,8 +185,7 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- with $facts.unschedulable }}
 {{- $advice = printf " %s cannot be scheduled: with too few nodes, set placement.oneMemberPerNode=false or fewer replicas." . }}
 {{- end }}
-{{- if or $facts.isNewCluster .Values.safety.force }}
-{{- else if not $facts.ready }}
+{{- if not (or $facts.isNewCluster .Values.safety.force $facts.ready) }}
 {{- /* No quorum can remove a member now. That is harmless only if the pods that go away never had a volume. */}}
 {{- range $claim := $facts.claims }}
 {{- range untilStep $replicas (max $replicas $facts.replicasBefore | int) 1 }}
@@ -223,22 +196,6 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- end }}
 {{- if and $facts.pods (gt $facts.replicasBefore 1) (or $facts.restarts $facts.shrinks) }}
 {{- fail (printf "no member is ready, so Kubernetes would not finish this change.%s If the cluster stays down, run \"%s\", and upgrade again. %s" $advice $delete (.Values.storage.enabled | ternary "That keeps the claims. If most volumes are lost, see recover.claim and restore.from instead" "Without volumes, that starts an empty cluster")) }}
-{{- end }}
-{{- else if and $facts.restarts (eq $replicas 1) (not .Values.storage.enabled) }}
-{{- fail "this change restarts the only member, which has no volume. To lose its data, set safety.force=true" }}
-{{- else if and $facts.restarts (gt $replicas 1) (le $replicas $facts.replicasBefore) }}
-{{- /* Kubernetes stops the last pod, whatever the state of those before it. */}}
-{{- $last := sub $replicas 1 | int }}
-{{- $down := list }}
-{{- range until $last }}
-{{- if not (has . $facts.ready) }}
-{{- $down = append $down (printf "%s-%d" $facts.fullname .) }}
-{{- end }}
-{{- end }}
-{{- if and (has $last $facts.ready) (ge (len $down) (div $replicas 2 | int)) }}
-{{- /* A server-side apply cannot remove the settings that Kubernetes has added to a StatefulSet of 0.2.0. */}}
-{{- $forHelm4 := hasKey $facts.config "template" | ternary "" " (with Helm 4, add --server-side=false)" }}
-{{- fail (printf "this change restarts the members, and the quorum would be lost, because these are not ready: %s.%s Repair them, and try again. If they need this change, upgrade with updateStrategy=OnDelete%s, delete only their pods, and upgrade as usual when they are ready. To accept an outage, set safety.force=true" (join ", " $down) $advice $forHelm4) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -25,6 +25,12 @@ Without access to the cluster, `lookup` finds nothing, and .Facts.canRead is fal
 {{- $_ = set $facts "isNewCluster" (and (empty $facts.set) $hasOtherClaims) }}
 {{- $_ = set $facts "byCertificate" (and .Values.tls.clients .Values.tls.requireClientCertificates) }}
 {{- $_ = set $facts "passwordSecret" (.Values.rbac.existingSecret | default (empty .Values.rbac.rootPassword | ternary "" $facts.fullname)) }}
+{{- $_ = set $facts "peers" (empty .Values.tls.existingSecrets.peer | ternary .Values.tls.provider (print "secret/" .Values.tls.existingSecrets.peer)) }}
+{{- $choosesTokens := or (get .Values.flags "auth-token") (toJson .Values.extraEnvVars | contains `"ETCD_AUTH_TOKEN"`) }}
+{{- if and $facts.passwordSecret (not $choosesTokens) }}
+{{- /* The two Secrets of rbac.yaml differ in their type, which cannot change. */}}
+{{- $_ = set $facts "tokenSecret" (print $facts.fullname ($facts.canRead | ternary "-token-key" "-token-seed")) }}
+{{- end }}
 {{- include "quorate.findChange" . }}
 {{- end }}
 {{- end }}
@@ -57,6 +63,25 @@ Without access to the cluster, `lookup` finds nothing, and .Facts.canRead is fal
 {{- $_ = set $facts "isChanged" $isChanged }}
 {{- $_ = set $facts "restarts" (and $isChanged (not (empty $hash)) (not (empty $facts.pods))) }}
 {{- $_ = set $facts "shrinks" (gt $before (int .Values.replicas)) }}
+{{- end }}
+
+{{/* What .Facts.peers was for the running release. Before 0.4.0, the ConfigMap did not record it. */}}
+{{- define "quorate.runningPeers" -}}
+{{- $source := .Facts.config.peers }}
+{{- range dig "spec" "template" "spec" "volumes" list .Facts.set }}
+{{- if and (not $source) (eq .name "peer") .secret }}
+{{- $marks := lookup "v1" "Secret" $.Release.Namespace .secret.secretName | dig "metadata" "annotations" dict }}
+{{- $source = print "secret/" .secret.secretName }}
+{{- if eq .secret.secretName (print $.Facts.fullname "-peer") }}
+{{- if hasKey $marks "quorate/subject" }}
+{{- $source = "generated" }}
+{{- else if not $.Values.tls.existingSecrets.peer }}
+{{- $source = "cert-manager" }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $source | default .Facts.peers }}
 {{- end }}
 
 {{/*

@@ -88,6 +88,12 @@ spec:
         - --trusted-ca-file=/tls/server/ca.crt
         - --client-cert-auth
         {{- end }}
+        {{- if .Values.rbac.enabled }}
+        - --bootstrap-auth-dir=/bootstrap-auth
+        {{- end }}
+        {{- if .Facts.tokenSecret }}
+        - --auth-token=jwt,sign-method=HS256,ttl=10m,priv-key=/bootstrap-auth/token-key
+        {{- end }}
         - --listen-metrics-urls=http://0.0.0.0:2381
         {{- include "quorate.flags" . | nindent 8 }}
       env:
@@ -134,12 +140,28 @@ spec:
         - {name: peer, mountPath: /tls/peer, readOnly: true}
         - {name: server, mountPath: /tls/server, readOnly: true}
         - {name: root, mountPath: /tls/root, readOnly: true}
+        {{- if .Values.rbac.enabled }}
+        - {name: bootstrap-auth, mountPath: /bootstrap-auth, readOnly: true}
+        {{- end }}
         {{- range .Values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
   volumes:
     {{- range list "peer" "server" "root" }}
     {{- include "quorate.certificateVolume" (list $ . false) | nindent 4 }}
+    {{- end }}
+    {{- if .Values.rbac.enabled }}
+    - name: bootstrap-auth
+      projected:
+        sources:
+          # Optional, so that a pod can start during a rollback to 0.3.0.
+          - configMap: {name: {{ $config }}, items: [{key: clients.json, path: clients.json}], optional: true}
+          {{- with .Facts.passwordSecret }}
+          - secret: {name: {{ quote . }}, items: [{key: {{ quote $.Values.rbac.existingSecretKey }}, path: root-password}]}
+          {{- end }}
+          {{- with .Facts.tokenSecret }}
+          - secret: {name: {{ . }}, items: [{key: token, path: token-key}]}
+          {{- end }}
     {{- end }}
     {{- if not .Values.storage.enabled }}
     - {name: {{ .Values.storage.claimName }}, emptyDir: {}}

@@ -53,9 +53,9 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
-{{/* The metadata of every pod that is not a member. Its label opens the NetworkPolicy. */}}
+{{/* The metadata of every pod that is not a member. Its labels are for the network policies. */}}
 {{- define "quorate.jobPodMetadata" -}}
-labels: {{ merge (dict (print .Facts.fullname "-client") "true") .Values.podLabels | toJson }}
+labels: {{ merge (dict (print .Facts.fullname "-client") "true" "quorate/job-of" .Facts.fullname) .Values.podLabels | toJson }}
 annotations: {{ toJson .Values.jobPodAnnotations }}
 {{- end }}
 

@@ -5,7 +5,8 @@ A rollback runs the hook of the revision that it returns to.
 */}}
 {{- $phases := list "rollback" }}
 {{- /* Without a ready pod, no member can be removed. The checks have allowed that only if it is harmless or forced. */}}
-{{- $hasWork := .Facts.shrinks | ternary (not (empty .Facts.ready)) (or .Facts.isChanged (not (empty .Facts.passwordSecret))) }}
+{{- $peers := include "quorate.runningPeers" . }}
+{{- $hasWork := .Facts.shrinks | ternary .Facts.ready (or .Facts.isChanged .Facts.passwordSecret (eq (get .Facts.config "rbac") "true") (ne $peers .Facts.peers)) }}
 {{- if or (not .Facts.canRead) (and $hasWork (not .Facts.isNewCluster)) }}
 {{- $phases = append $phases "upgrade" }}
 {{- end }}
@@ -16,9 +17,6 @@ A rollback runs the hook of the revision that it returns to.
 {{- /* The job finds the change by comparing with the ConfigMap. An upgrade that can read the cluster tells it instead. */}}
 {{- $knowsChange := and $isUpgrade .Facts.canRead }}
 {{- $template := $knowsChange | ternary (.Facts.restarts | ternary "changed" "") .Facts.templateHash }}
-{{- if and $isUpgrade .Values.safety.force }}
-{{- $template = "" }}
-{{- end }}
 {{- $checksFormer := and $isSync (not .Chart.IsRoot) (not .Values.nameOverride) (not .Values.fullnameOverride) }}
 {{- $certificates := include "quorate.certificates" . | fromJson }}
 {{- $passwordSecret := .Values.rbac.existingSecret }}
@@ -74,7 +72,12 @@ spec:
             - --running=/running
             - --initial-cluster={{ include "quorate.initialCluster" (list . .Values.replicas) }}
             - --template={{ $template }}
+            - --peers={{ .Facts.peers }}
+            - --ephemeral={{ not .Values.storage.enabled }}
+            - --no-login={{ not (or .Facts.byCertificate .Facts.passwordSecret) }}
+            - --force={{ and $isUpgrade .Values.safety.force }}
             {{- if $knowsChange }}
+            - --running-peers={{ $peers }}
             - --running-cluster={{ include "quorate.initialCluster" (list . .Facts.replicasBefore) }}
             {{- else }}
             - --claim-name={{ .Values.storage.claimName }}

@@ -2,9 +2,7 @@
 {{- include "quorate.checkValues" . }}
 {{- include "quorate.checkNames" . }}
 {{- include "quorate.checkClaims" . }}
-{{- include "quorate.checkAuthentication" . }}
-{{- include "quorate.checkPeerCertificates" . }}
-{{- include "quorate.checkQuorum" . }}
+{{- include "quorate.checkStoppedCluster" . }}
 {{- $hash := .Facts.templateHash }}
 {{- $source := .Values.restore.from | default .Values.recover.claim }}
 {{- $first := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-%s-0" .Values.storage.claimName .Facts.fullname) -}}
@@ -22,6 +20,8 @@ data:
   endpoints: {{ include "quorate.endpoints" . | quote }}
   claim-name: {{ quote .Values.storage.claimName }}
   rbac: {{ quote .Values.rbac.enabled }}
+  clients.json: {{ .Facts.byCertificate | ternary .Values.clients list | toJson | quote }}
+  peers: {{ quote .Facts.peers }}
   template: {{ quote $hash }}
 {{- if and .Values.pdb.enabled (gt (int .Values.replicas) 1) }}
 ---

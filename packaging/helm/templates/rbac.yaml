@@ -27,8 +27,8 @@ template:
 
 {{- include "quorate.setup" . }}
 {{- if .Values.rbac.enabled }}
-{{- $job := include "quorate.rbacJob" . }}
 ---
+# The members enable authentication when they start. This job adds the clients that an upgrade brings.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -40,15 +40,35 @@ metadata:
 spec:
   # Helm does not delete a hook that has failed, not even with the release.
   ttlSecondsAfterFinished: 3600
-  {{- $job | nindent 2 }}
-{{- if .Facts.passwordSecret }}
+  {{- include "quorate.rbacJob" . | nindent 2 }}
+{{- with .Facts.tokenSecret }}
+{{- $metadata := include "quorate.metadata" (list $ (trimPrefix $.Facts.fullname .)) }}
 ---
-# A parent's pods may not become ready until they can log in, and the hook runs only when they are. So this job does the same
-# at once. Kubernetes cannot change a job, so its name follows its content.
-apiVersion: batch/v1
-kind: Job
-metadata: {{- include "quorate.metadata" (list . (printf "-rbac-%s" (sha256sum $job | trunc 5))) | nindent 2 }}
-spec: {{- $job | nindent 2 }}
+# The key that signs tokens. Members read it once, so it must never change.
+apiVersion: v1
+kind: Secret
+{{- if $.Facts.canRead }}
+metadata:
+  {{- $metadata | nindent 2 }}
+  # Otherwise a rollback to a revision without it would keep the remaining pods from starting.
+  annotations: {helm.sh/resource-policy: keep}
+data:
+  token: {{ lookup "v1" "Secret" $.Release.Namespace . | dig "data" "token" (randAlphaNum 64 | b64enc) }}
+{{- else }}
+# A template would draw another key at each sync. Kubernetes fills this Secret once, for an account without permissions.
+type: kubernetes.io/service-account-token
+metadata:
+  {{- $metadata | nindent 2 }}
+  annotations: {kubernetes.io/service-account.name: {{ . }}, argocd.argoproj.io/sync-wave: "-1"}
+---
+apiVersion: v1
+kind: ServiceAccount
+automountServiceAccountToken: false
+metadata:
+  {{- $metadata | nindent 2 }}
+  # Kubernetes deletes the Secret if the account does not exist yet.
+  annotations: {argocd.argoproj.io/sync-wave: "-2"}
+{{- end }}
 {{- end }}
 {{- with .Values.rbac.rootPassword }}
 ---

@@ -43,7 +43,9 @@ metadata: {{- include "quorate.metadata" (list . "") | nindent 2 }}
 spec:
   podSelector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
-  policyTypes: [Ingress]
+  policyTypes: [Ingress, Egress]
+  # The chart knows neither the address of DNS nor that of the backup.
+  egress: [{}]
   ingress:
     - from:
         - podSelector:
@@ -56,4 +58,13 @@ spec:
         {{- end }}
       ports: [{port: 2379}]
     - ports: [{port: 2381}]
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "quorate.metadata" (list . "-jobs") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {quorate/job-of: {{ quote .Facts.fullname }}}
+  policyTypes: [Egress]
+  egress: [{}]
 {{- end }}

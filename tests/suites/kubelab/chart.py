@@ -100,7 +100,7 @@ def quorum(lab, cache, _):
     with load.watching("an upgrade that would revert a change by kubectl", max_failures=1):
         first.run("kubectl set resources statefulset store -c etcd --requests=cpu=50m; kubectl rollout status statefulset store")
         node = store.take_down(0)
-        store.refused_upgrade("--force-conflicts", "not ready: store-0")
+        store.refused_upgrade("--force-conflicts", "cannot restart the members", "store-0")
         first.run(f"kubectl uncordon {node}")
         store.voters(3)
         first.run("helm upgrade store packaging/helm --values values.yaml --wait --force-conflicts")
@@ -108,7 +108,7 @@ def quorum(lab, cache, _):
 
     with load.watching("changes while store-0 is down", max_failures=1):
         node = store.take_down(0)
-        store.refused_upgrade("--set flags.max-txn-ops=512", "not ready: store-0", "updateStrategy=OnDelete", "safety.force")
+        store.refused_upgrade("--set flags.max-txn-ops=512", "cannot restart the members", "store-0", "updateStrategy=OnDelete", "safety.force")
         store.refused("kubectl rollout restart statefulset store", "a member that the quorum needs")
         store.refused("kubectl set image statefulset store etcd=localhost/other", "a member that the quorum needs")
         store.refused("kubectl scale statefulset store --replicas=1", "without removing them")
@@ -202,7 +202,7 @@ def upgrade(lab, cache, references):
     before, load = (names(), store.claims(), store.certificates(), store.voters(3)), Load(lab, store)
     with load.watching("upgrade from the previous chart", max_failures=3):
         node = store.take_down(1)
-        store.refused_upgrade("", "not ready: store-1", "--server-side=false")
+        store.refused_upgrade("", "cannot restart the members", "store-1")
         first.run(f"kubectl uncordon {node}")
         store.voters(3)
         first.run("helm upgrade store packaging/helm --reuse-values --set-string image.repository=localhost/quorate/etcd,image.tag= --wait")
@@ -214,7 +214,6 @@ def upgrade(lab, cache, references):
         first.run("helm upgrade store packaging/helm --values values.yaml --set updateStrategy=OnDelete --server-side=false")
         store.upgrade()
         assert (names(), store.claims(), store.certificates(), store.voters(3)) == before
-    store.refused_upgrade("--set tls.provider=cert-manager", "another source")
     store.refused_upgrade("--set tls.existingSecrets.peer=store-peer", "another source")
     for change in ("nameOverride=etcd", "fullnameOverride=other"):
         store.refused_upgrade(f"--set {change}", "as they were")

@@ -119,7 +119,7 @@ def move(lab, cache, store, load):
     store.refused_upgrade("", "belongs to another chart", "Move from the Bitnami chart")
     with load.watching("move from a snapshot"):
         store.set(storage={"claimName": "moved"})
-        store.follow("Move from the Bitnami chart", claim="data-store-0")
+        first.run(store.page.blocks["Move from the Bitnami chart"][1].replace("etcd-snapshot", "data-store-0"))
         load.connect()
     # As the manual of 0.2.0 advised.
     kept = "--set restore.claim=data-store-0,restore.from=final.db"

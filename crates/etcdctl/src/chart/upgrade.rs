@@ -8,8 +8,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use api::Error;
+use api::pb::etcdserverpb::AuthStatusRequest;
 use compat::errno;
 use doctor::internal::stopping::{self, Refusal};
+use futures_util::future::join_all;
 
 use super::print_line;
 use crate::Context;
@@ -24,6 +26,7 @@ const JOIN_DELAY: Duration = Duration::from_secs(7);
 const MAX_REMOVAL_ROUNDS: usize = 8;
 /// Covers an election or a pause, but not a restart.
 const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const REPLACES_CA: &str = "this tool renders the chart without access to the cluster, so each sync would generate new \
     CAs and lock out the members and their clients. Set tls.provider=cert-manager, or name your own Secrets in \
@@ -34,6 +37,16 @@ const WRONG_PASSWORD: &str = "root has another password than this change brings.
     current one, or first run etcdctl user passwd root";
 const NO_PASSWORD: &str = "root was created without a password, and cannot get one. Run etcdctl auth disable and etcdctl \
     user delete root, and try again: the chart then creates root with the password";
+const OTHER_CHART: &str = "members of another chart run under these names, and the change would take over their \
+    Services. See \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, set \
+    safety.force=true once";
+const LOSES_LOGIN: &str = "authentication would stay on, and this change gives root neither a certificate nor a \
+    password. To turn it off, run etcdctl auth disable in a member's pod, and try again";
+const CHANGES_PEERS: &str = "the peers' certificate would come from another source, and restarted members could not \
+    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps the claims, \
+    and try again. If the CA stays the same, set safety.force=true";
+const LOSES_DATA: &str = "this change restarts the only member, which has no volume. To lose its data, set \
+    safety.force=true";
 const RESTART_ADVICE: &str = "No pod was restarted. Repair the members that are down, and try again.";
 const UPGRADE_OVERRIDES: &str = "If they need this change, upgrade with updateStrategy=OnDelete, delete the pods that are \
     not ready, and then upgrade as usual. To accept an outage, set safety.force=true";
@@ -50,6 +63,12 @@ struct Release {
     template: String,
     /// Empty if the template has checked it.
     claim_name: String,
+}
+
+impl Release {
+    fn restarts(&self, running: &Release) -> bool {
+        !self.template.is_empty() && self.template != running.template
+    }
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -72,7 +91,8 @@ pub async fn prepare(context: Context) -> Result<(), Exit> {
 }
 
 async fn run(mut context: Context) -> Result<(), Exit> {
-    let flags = &context.flags;
+    let flags = context.flags.clone();
+    let is_forced = flags.flag("force");
     let target = Release {
         peer_urls: peer_urls(flags.text("initial-cluster")),
         template: flags.text("template").to_owned(),
@@ -88,6 +108,9 @@ async fn run(mut context: Context) -> Result<(), Exit> {
         if flags.given("former") && read_release(flags.text("former"))?.is_some() {
             return Err(Exit::new(ERROR, RENAMES_SUBCHART));
         }
+        if !is_forced && any_listens(&std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_default()).await {
+            return Err(Exit::new(ERROR, OTHER_CHART));
+        }
         print_line("There is no cluster yet.");
         return Ok(());
     };
@@ -98,22 +121,44 @@ async fn run(mut context: Context) -> Result<(), Exit> {
     };
     let unrecorded = peer_urls(flags.text("running-cluster")).into_iter().skip(running.peer_urls.len());
     running.peer_urls.extend(unrecorded);
-    let steps = plan(&running, &target).map_err(|reason| Exit::new(ERROR, reason))?;
-    if steps == Steps::default() && std::env::var_os("ETCDCTL_USER").is_none() {
+    let mut steps = plan(&running, &target).map_err(|reason| Exit::new(ERROR, reason))?;
+    let recorded = |key| read_key(flags.text("running"), key);
+    // The change may switch TLS on or off, and the members still have the old setting.
+    let endpoints = recorded("endpoints")?
+        .or(std::env::var("ETCDCTL_ENDPOINTS").ok())
+        .unwrap_or_default();
+    if is_forced {
+        steps.restart = None;
+        if !steps.remove.is_empty() && !any_listens(&endpoints).await {
+            print_line("No member runs, so none is removed.");
+            steps.remove.clear();
+        }
+    } else {
+        let peers = recorded("peers")?.unwrap_or_else(|| flags.text("running-peers").to_owned());
+        if !peers.is_empty() && peers != flags.text("peers") && any_listens(&endpoints).await {
+            return Err(Exit::new(ERROR, CHANGES_PEERS));
+        }
+        let restarts_only_member = target.restarts(&running) && target.peer_urls.len() == 1;
+        if flags.flag("ephemeral") && restarts_only_member && any_listens(&endpoints).await {
+            return Err(Exit::new(ERROR, LOSES_DATA));
+        }
+    }
+    let loses_login = !is_forced && flags.flag("no-login") && recorded("rbac")?.as_deref() == Some("true");
+    if steps == Steps::default() && !loses_login && std::env::var_os("ETCDCTL_USER").is_none() {
         print_line("The change needs no preparation.");
         return Ok(());
     }
-    // The change may switch TLS on or off, and the members still have the old setting.
-    let endpoints = read_key(flags.text("running"), "endpoints")?;
     let mut settings = Settings::read(&mut context, &[])?;
-    if let Some(endpoints) = endpoints {
-        settings.endpoints = endpoints.split(',').map(str::to_owned).collect();
+    settings.endpoints = endpoints.split(',').map(str::to_owned).collect();
+    if loses_login && !is_authentication_off(settings.clone()).await {
+        return Err(Exit::new(ERROR, LOSES_LOGIN));
     }
     check_password(&settings).await?;
     if !steps.remove.is_empty() {
         let removal = remove(settings.clone(), &steps.remove, target.peer_urls.len()).await;
         removal.map_err(|exit| {
-            let advice = "No pod was stopped. Repair the members that remain, and try again";
+            let advice = "No pod was stopped. Repair the members that remain, and try again. If the cluster never had a \
+                quorum, delete its StatefulSet, and set safety.force=true once";
             Exit::new(ERROR, format!("cannot scale down: {}. {advice}", exit.message))
         })?;
     }
@@ -133,7 +178,8 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
         let url = &running.peer_urls[0];
         return Err(format!(
             "the members' host names would change, and they would not find each other. Keep clusterDomain and \
-             service.headlessSuffix as in {url}"
+             service.headlessSuffix as in {url}. If those were wrong, and the cluster never had a quorum, uninstall the \
+             release, and install it again"
         ));
     }
     if !target.claim_name.is_empty() && running.claim_name != target.claim_name {
@@ -143,11 +189,31 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
         ));
     }
     // The only member cannot restart without an outage.
-    let restarts = !target.template.is_empty() && target.template != running.template && target.peer_urls.len() > 1;
+    let restarts = target.restarts(running) && target.peer_urls.len() > 1;
     Ok(Steps {
         remove: running.peer_urls.iter().skip(target.peer_urls.len()).cloned().collect(),
         restart: if restarts { target.peer_urls.last().cloned() } else { None },
     })
+}
+
+/// It needs no certificate, which the first sync has yet to create, and no quorum.
+async fn any_listens(endpoints: &str) -> bool {
+    let listens = async |url: &str| {
+        let Ok(endpoint) = url.parse::<client::Endpoint>() else {
+            return false;
+        };
+        matches!(
+            tokio::time::timeout(CONNECT_TIMEOUT, client::open(&endpoint.target)).await,
+            Ok(Ok(_))
+        )
+    };
+    join_all(endpoints.split(',').map(listens)).await.contains(&true)
+}
+
+async fn is_authentication_off(settings: Settings) -> bool {
+    let Ok(session) = settings.connect().await else { return false };
+    let status = session.timed_client().unobserved().auth_status(&AuthStatusRequest {}).await;
+    status.is_ok_and(|status| !status.enabled)
 }
 
 /// Only a rejection counts. A cluster without a quorum cannot check a password, and may need the change.

@@ -17,6 +17,11 @@ pub const CHART: Command<Run> = Command {
         Command {
             flags: &[
                 text("claim-name", "first part of the names of the members' claims"),
+                switch("ephemeral", "the members have no volumes"),
+                switch("force", "skip the checks that safety.force overrides"),
+                switch("no-login", "root has neither a password nor a certificate after the change"),
+                text("peers", "the source of the peers' certificate after the change"),
+                text("running-peers", "that source before the change, which the ConfigMap can lack"),
                 text("former", "mount of the ConfigMap that a subchart of 0.2.0 would have"),
                 text("initial-cluster", "the members after the change"),
                 switch("replaces-ca", "the tool that renders the chart cannot read the existing CAs"),
