@@ -340,6 +340,14 @@ stage_console() { timeout 300 tests/suites/console/run "$bin"; }
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
 stage_handbook() { timeout 600 tests/suites/handbook/play "$bin" "$tool/faults"; }
 
+stage careless default test "a careless operator installs, renews and rotates" "binaries" "root mount netns" "python3 ip jq curl faketime"
+stage_careless() {
+  local seeds=2
+  [[ $tier != release ]] || seeds=40
+  { echo 0 refusals reinstall_two; echo 0 lose_directory leak restore keep_volume; seq "$seeds"; } |
+    xargs -L 1 -P 4 timeout --foreground 600 tests/suites/handbook/careless "$bin"
+}
+
 stage sites default test "failover, failback and switchover between two sites" "packages tools" "root mount netns" \
   "python3 ip jq openssl curl pgrep"
 stage_sites() { timeout 600 tests/suites/handbook/sites "$artifacts" "$tool/faults"; }
@@ -532,7 +540,7 @@ stage_arm64_tests() {
 }
 
 # The longest stories come first.
-for story in migrate35 migrate37 operate operate37 migrate36 chart chart-{quorum,upgrade,recovery,parents,argo} shadow; do
+for story in migrate35 migrate37 operate operate37 migrate36 chart chart-{quorum,upgrade,recovery,parents,password,argo} shadow; do
   story_inputs="packages etcd35 etcd36 etcd37"
   [[ $story != chart-upgrade ]] || story_inputs+=" previous"
   [[ $story != *37 ]] || story_inputs+=" kubernetes-build"

@@ -9,6 +9,7 @@ from kubernetes import Client, Cluster, Page
 from lab import run, say, until
 
 SUDO = '#!/bin/sh\nexec "$@"\n'
+VOLUME = "/root/volume /var/lib/etcd none bind,nofail"
 
 
 class Operator:
@@ -17,12 +18,12 @@ class Operator:
     def __init__(self, lab, hosts):
         self.home, self.programs = lab.directory / "operator", lab.shared / "unpacked"
         self.home.mkdir()
-        enter = "".join(f"{host.address}) init={host.init} root={host.root} ;; " for host in hosts)
+        enter = "".join(f"{host.address} | 10.77.0.2{host.number}) init={host.init} root={host.root} ;; " for host in hosts)
         self.functions = f"""
             find_host() {{ case ${{1%:}} in {enter} *) return 1 ;; esac; }}
-            scp() {{ find_host "$3" && cp -r "$2" "$root/root"; }}
+            scp() {{ if find_host "$3"; then cp -r "$2" "$root/root"; else find_host "${{2%:*}}" && cp -r "$root/root/${{2#*:}}" "$3"; fi; }}
             ssh() {{ find_host "$2" && nsenter -t "$init" -a env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin sh -c "cd /root; ${{*:3}}"; }}
-            [ ! -e prod ] || . prod/clients/admin/etcdctl.env
+            . prod/clients/admin/etcdctl.env 2>/dev/null || true
         """
 
     def run(self, script, check=True):
@@ -30,21 +31,35 @@ class Operator:
         path = f"{self.programs}:{os.environ['PATH']}"
         return run("bash", "-ec", f"cd {self.home}; {self.functions}\n{script}", check=check, env={"PATH": path})
 
+    def distribute(self, printed):
+        self.run("\n".join(re.findall(r"^ +((?:scp|ssh) .*)", printed, re.MULTILINE)))
+
 
 @contextlib.contextmanager
-def writing(operator, etcdctl, procedure):
-    """Each write is a new process of etcd's own etcdctl, so each needs a new TLS handshake. None is retried."""
-    results, is_done = [], threading.Event()
+def writing(operator, etcdctl, procedure, client="admin"):
+    """Each write is a new process of etcd's own etcdctl, so each needs a new TLS handshake. None is retried.
+
+    The writer has a copy of the client's files. Call the result to give it the current ones.
+    """
+    results, is_done, has_files = [], threading.Event(), threading.Lock()
+    variables = operator.run('echo "ETCDCTL_ENDPOINTS=$ETCDCTL_ENDPOINTS"').strip()
+    variables += " ETCDCTL_CACERT=own/ca.pem ETCDCTL_CERT=own/client.pem ETCDCTL_KEY=own/client-key.pem"
+
+    def hand_over():
+        with has_files:
+            operator.run(f"cp -rT prod/clients/{client} own")
 
     def write():
         while not is_done.wait(0.05):
-            results.append(operator.run(f"{etcdctl} put '{procedure}/{len(results)}' value", check=False))
+            with has_files:
+                results.append(operator.run(f"{variables} {etcdctl} put '{procedure}/{len(results)}' value", check=False))
 
+    hand_over()
     writer = threading.Thread(target=write)
     writer.start()
     try:
         until("a write", lambda: results)
-        yield
+        yield hand_over
         count = len(results)
         until("further writes", lambda: len(results) > count + 5)
     finally:
@@ -65,12 +80,13 @@ def deploy(lab, references, install):
     hosts = [lab.add_host() for _ in range(3)]
     for host in hosts:
         (host.bin / "sudo").write_text(SUDO)
+        host.run(f"mkdir -p /root/volume/lost+found /var/lib/etcd; echo '{VOLUME}' >/etc/fstab; mount /var/lib/etcd")
         host.run(f"chmod +x /usr/local/bin/sudo; ln -s /lab/release/* .; {install}")
     operator, etcdctl = Operator(lab, hosts), references / "etcd-3.7/bin/etcdctl"
     init, distribute, check = Page("deploy.md").blocks["Create the cluster"]
     printed = operator.run(init)
     # The commands that it prints start the cluster, and those of the page distribute later files.
-    operator.run("\n".join(re.findall(r"^ +((?:scp|ssh) .*)", printed, re.MULTILINE)))
+    operator.distribute(printed)
 
     def healthy():
         report = operator.run(check, check=False)
@@ -92,12 +108,13 @@ def deploy(lab, references, install):
         operator.run(certificates["Rotate certificates"][0] + distribute)
     assert all(set(served(host, "serial")).isdisjoint(old) for host, old in zip(hosts, before, strict=True))
     operator.run("cp -r prod/clients/admin old")
-    with writing(operator, etcdctl, "CA rotation"):
+    with writing(operator, etcdctl, "CA rotation") as hand_over:
         for step in ("trust", "switch", "finish"):
             command = certificates["Rotate a CA"][0].replace("trust", step)
             operator.run(f"{command}{command}{distribute}")
+            hand_over()
     assert all("CA 2" in issuer for host in hosts for issuer in served(host, "issuer"))
-    assert operator.run("ETCDCTL_CERT=old/client.pem etcdctl put old certificate || echo rejected").endswith("rejected\n")
+    assert operator.run("ETCDCTL_CERT=old/client.pem ETCDCTL_KEY=old/client-key.pem etcdctl put old certificate || echo rejected").endswith("rejected\n")
     assert processes == [host.run("systemctl show etcd -p MainPID") for host in hosts], "a member has restarted"
 
     with writing(operator, etcdctl, "rolling restart"):
@@ -106,12 +123,42 @@ def deploy(lab, references, install):
     assert all(host.run("systemctl show etcd -p MainPID") != old for host, old in zip(hosts, processes, strict=True))
     say(until("three working voters", healthy, 60).splitlines()[0])
 
+    second_day(operator, hosts, etcdctl, lambda: until("three working voters", healthy, 60))
+
     hosts[0].run(Page("../operating/sites.md").blocks["Fence the old site"][0])
     # A renewal of the certificates must not lift the fence.
     operator.run(distribute)
     state = hosts[0].run("systemctl show etcd --property=ActiveState,UnitFileState").split()
     assert sorted(state) == ["ActiveState=inactive", "UnitFileState=disabled"], state
     say("a fenced member stays stopped")
+
+
+def second_day(operator, hosts, etcdctl, await_health):
+    members, certificates = (Page(f"../operating/{name}.md").blocks for name in ("members", "certificates"))
+    hosts[0].run("systemctl stop etcd; umount /var/lib/etcd; systemctl start etcd; mountpoint /var/lib/etcd")
+    await_health()
+    say("the service has mounted its volume first")
+
+    hosts[1].run("systemctl disable --now etcd; rm -r /etc/etcd /var/lib/etcd/default /etc/systemd/system/etcd.service.d; chown root: /var/lib/etcd")
+    assert "has replaced it" in operator.run(members["Replace a member"][0])
+    await_health()
+    say("a reinstalled host has replaced its member")
+
+    operator.run("etcdutl cluster add-client app --dir=prod")
+    with writing(operator, etcdctl, "a lost directory", "app") as hand_over:
+        operator.distribute(operator.run("rm -r prod; " + certificates["Replace a lost directory"][0]))
+        for words in ("add-client app", "rotate-ca switch", "rotate-ca finish"):
+            operator.distribute(operator.run(f"etcdutl cluster {words} --dir=prod"))
+            hand_over()
+    assert "cas-differ" not in await_health()
+
+    printed = operator.run(members["Add, remove or move a member"][1])
+    member = re.search(r"(\w+), started, etcd3", operator.run("etcdctl member list"))[1]
+    operator.run("\n".join(re.findall(r"^ +(etcdctl member .*)", printed, re.MULTILINE)).replace(" ID ", f" {member} "))
+    hosts[2].run("ip address delete 10.77.0.13/24 dev eth0; ip address add 10.77.0.23/24 dev eth0")
+    operator.distribute(printed)
+    await_health()
+    say("a host has moved to another address")
 
 
 def from_package(lab, _, references):

@@ -113,7 +113,7 @@ pub fn read_certificates(file: &[u8]) -> Result<Vec<(Certificate, Vec<u8>)>, Str
     Ok(certificates)
 }
 
-fn to_pem(der: &[u8]) -> String {
+pub fn to_pem(der: &[u8]) -> String {
     let lines = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
     ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", der), lines)
 }
@@ -154,6 +154,18 @@ fn parameters(common_name: &str, sans: &[String], expiry: i64) -> Result<Certifi
 
 pub fn days_from_now(days: u64) -> i64 {
     unix_now() + (days * DAY.as_secs()) as i64
+}
+
+/// Whether one of these CAs has signed the certificate, even if that has expired since.
+pub fn has_signed(cas: &Authorities, certificate: &Certificate) -> bool {
+    x509::verify(
+        std::slice::from_ref(certificate),
+        cas,
+        Purpose::Client,
+        None,
+        certificate.expiry() - 1,
+    )
+    .is_ok()
 }
 
 impl Authority {
@@ -215,12 +227,6 @@ impl Authority {
         let signature = self.key.sign(&parts[0]).map_err(|error| error.to_string())?;
         parts[2] = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, 8 * signature.len()));
         Ok(write_sequence(&parts))
-    }
-
-    /// Whether this CA has signed the certificate, even if that has expired since.
-    pub fn has_signed(&self, certificate: &Certificate) -> bool {
-        let leaf = std::slice::from_ref(certificate);
-        x509::verify(leaf, &self.trusted, Purpose::Client, None, certificate.expiry() - 1).is_ok()
     }
 
     /// A certificate in PEM, verified as a member would verify it. It expires no later than this CA.

@@ -40,7 +40,7 @@ pub struct Host {
     pub address: String,
     pub sans: Vec<String>,
     pub zone: String,
-    /// It was added to a running cluster.
+    /// Its files were written for a cluster that already ran.
     pub joins: bool,
 }
 
@@ -50,6 +50,15 @@ pub struct Client {
     pub name: String,
     /// The certificate's common name. Empty for a proxy or a client of the JSON API, which log in with a token.
     pub user: String,
+}
+
+impl Client {
+    pub fn admin() -> Client {
+        Client {
+            name: ADMIN.to_owned(),
+            user: "root".to_owned(),
+        }
+    }
 }
 
 /// The CAs of one port, which are numbered from 1. Two are trusted during a rotation.
@@ -106,6 +115,11 @@ impl Description {
         }
         self.hosts.push(host);
         Ok(())
+    }
+
+    /// Whether a command has shown that the cluster exists. Its files must then form no other.
+    pub fn has_run(&self) -> bool {
+        self.hosts.iter().any(|host| host.joins)
     }
 
     /// Of the hosts and the clients.

@@ -1,40 +1,21 @@
 //! A cluster's directory: reads the description and the CAs, and derives the files of the hosts and clients.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use compat::errno;
 use rcgen::KeyPair;
-use world::Disk as _;
-use world::os::OsDisk;
 
 use super::authority::{self, Authority, ExistingCa, Role, Subject};
 use super::description::{Client, Description, FORMAT, Generations, Host};
-use super::settings;
+use super::files::{
+    Kind, Pending, create_directory, failed, lock, malformed, read, read_ca, read_certificates, read_if_present,
+};
+use super::{installer, settings};
 use crate::Failure;
 
 const DESCRIPTION: &str = "cluster.json";
-const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// Far more than a CA bundle, and far less than a snapshot that was named by mistake.
-const MAX_FILE_BYTES: u64 = 4 << 20;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Key,
-    /// It can hold the credentials of a backup target.
-    Secret,
-    Public,
-    Script,
-}
-
-struct Pending {
-    path: PathBuf,
-    content: String,
-    kind: Kind,
-}
 
 /// A certificate in the directory.
 pub struct Expiry {
@@ -44,62 +25,18 @@ pub struct Expiry {
     pub seconds: i64,
 }
 
-/// A certificate of a host or a client.
-struct Leaf {
-    owner: String,
-    /// Its file without `.pem`, relative to the directory.
-    stem: String,
-    role: Role,
-    subject: Subject,
-}
-
 pub struct Directory {
     pub path: PathBuf,
     pub description: Description,
     pub warnings: Vec<String>,
-    /// CAs that are not written yet, by their file's stem.
-    new_cas: BTreeMap<String, Authority>,
+    /// The files that are not written yet, in the order in which they must be.
+    pub(super) pending: Vec<Pending>,
+    has_new_ca: bool,
     /// Held until the command ends. `None` if the directory does not exist yet.
     lock: Option<File>,
 }
 
-fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(errno::at_path(action, path, error))
-}
-
-fn malformed(path: &Path, reason: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("{}: {reason}", path.display()))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut content));
-    read.map_err(|error| failed("read", path, &error))?;
-    Ok(content)
-}
-
-fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
-    match path.try_exists() {
-        Ok(false) => Ok(None),
-        _ => read(path).map(Some),
-    }
-}
-
-fn read_ca(certificate: &Path, key: &Path) -> Result<Authority, Failure> {
-    let pair = authority::read_key(&read(key)?).map_err(|reason| malformed(key, reason))?;
-    Authority::read(&read(certificate)?, pair).map_err(|reason| malformed(certificate, reason))
-}
-
-fn lock(path: &Path) -> Result<File, Failure> {
-    let directory = File::open(path).map_err(|error| failed("open", path, &error))?;
-    match directory.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => Err(malformed(path, "another etcdutl is changing this directory")),
-        // Some network file systems have no locks on directories. Keys are protected without one.
-        _ => Ok(directory),
-    }
-}
-
-fn ca_stem(role: Role, generation: u32) -> String {
+pub fn ca_stem(role: Role, generation: u32) -> String {
     format!("ca/{}-{generation}", role.name())
 }
 
@@ -150,8 +87,21 @@ impl Directory {
             path: path.to_owned(),
             description,
             warnings: Vec::new(),
-            new_cas: BTreeMap::new(),
+            pending: Vec::new(),
+            has_new_ca: false,
             lock,
+        }
+    }
+
+    pub(super) fn add(&mut self, name: &str, content: impl Into<Vec<u8>>, kind: Kind) {
+        self.pending.push(Pending::new(self.path.join(name), content, kind));
+    }
+
+    /// What a file will hold once the pending ones are written.
+    pub(super) fn content(&self, path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+        match self.pending.iter().rfind(|file| file.path == path) {
+            Some(file) => Ok(Some(file.content.clone())),
+            None => read_if_present(path),
         }
     }
 
@@ -181,7 +131,9 @@ impl Directory {
                     .map_err(Failure::new)?
             }
         };
-        self.new_cas.insert(stem, ca);
+        self.add(&format!("{stem}-key.pem"), ca.key().serialize_pem(), Kind::Key);
+        self.add(&format!("{stem}.pem"), ca.pem, Kind::Public);
+        self.has_new_ca = true;
         Ok(())
     }
 
@@ -204,6 +156,15 @@ impl Directory {
         read_ca(&ca.certificate, &ca.key).is_ok_and(|given| stored.is_ok_and(|stored| stored == given.pem.as_bytes()))
     }
 
+    /// Whether any generation of either role has this CA's key.
+    pub fn has_held(&self, ca: &ExistingCa) -> bool {
+        let stems = |role| (1..=self.description.generations(role).newest).map(move |it| ca_stem(role, it));
+        Role::BOTH
+            .into_iter()
+            .flat_map(stems)
+            .any(|stem| read_ca(&self.path.join(stem + ".pem"), &ca.key).is_ok())
+    }
+
     /// The CAs that a port trusts, the newest first.
     fn trusted(&self, role: Role) -> Vec<String> {
         let Generations { oldest, newest, .. } = self.description.generations(role);
@@ -213,12 +174,9 @@ impl Directory {
     }
 
     /// A CA's file.
-    fn certificates(&self, stem: &str) -> Result<String, Failure> {
-        if let Some(ca) = self.new_cas.get(stem) {
-            return Ok(ca.pem.clone());
-        }
+    pub(super) fn certificates(&self, stem: &str) -> Result<String, Failure> {
         let path = self.path.join(format!("{stem}.pem"));
-        let content = read(&path)?;
+        let content = self.content(&path)?.map_or_else(|| read(&path), Ok)?;
         authority::read_certificates(&content).map_err(|reason| malformed(&path, reason))?;
         Ok(String::from_utf8_lossy(&content).into_owned())
     }
@@ -239,213 +197,93 @@ impl Directory {
         Ok(())
     }
 
-    fn leaves(&self) -> Vec<Leaf> {
-        let of_host = |host: &Host, file: &str, role, shared: &[String]| {
-            let mut sans = Vec::new();
-            for san in [&host.address].into_iter().chain(&host.sans).chain(shared) {
-                if !sans.contains(san) {
-                    sans.push(san.clone());
-                }
-            }
-            Leaf {
-                owner: host.name.clone(),
-                stem: format!("hosts/{}/{file}", host.name),
-                role,
-                subject: Subject {
-                    common_name: format!("{}-{file}", host.name),
-                    sans,
-                },
-            }
-        };
-        let local = LOCAL_NAMES.map(str::to_owned);
-        let mut leaves = Vec::new();
-        for host in &self.description.hosts {
-            leaves.push(of_host(
-                host,
-                "server",
-                Role::Client,
-                &[&self.description.sans[..], &local].concat(),
-            ));
-            // A peer checks the source address, which for any loopback address is the usual one.
-            leaves.push(of_host(
-                host,
-                "peer",
-                Role::Peer,
-                if settings::is_loopback(host) { &local } else { &[] },
-            ));
-        }
-        leaves.extend(self.description.clients.iter().map(|client| Leaf {
-            owner: client.name.clone(),
-            stem: format!("clients/{}/client", client.name),
-            role: Role::Client,
-            subject: Subject {
-                common_name: client.user.clone(),
-                sans: Vec::new(),
-            },
-        }));
-        leaves
+    /// The clients whose files have been handed over or deleted.
+    pub fn absent_clients(&self) -> Vec<&str> {
+        let names = self.description.clients.iter().map(|client| &*client.name);
+        names
+            .filter(|name| !self.path.join(format!("clients/{name}/client.pem")).exists())
+            .collect()
     }
 
+    /// Without those of [`Directory::absent_clients`].
     pub fn expiries(&self) -> Result<Vec<Expiry>, Failure> {
         let cas = Role::BOTH.into_iter().flat_map(|role| self.trusted(role));
-        let describe = |stem: String| {
-            let file = format!("{stem}.pem");
-            let path = self.path.join(&file);
-            let certificates =
-                authority::read_certificates(&read(&path)?).map_err(|reason| malformed(&path, reason))?;
-            let seconds = certificates.iter().map(|(certificate, _)| certificate.expiry()).min().unwrap_or(0);
+        let files = cas
+            .chain(self.leaves().into_iter().map(|leaf| leaf.stem))
+            .map(|stem| format!("{stem}.pem"));
+        let describe = |file: String| {
+            let certificates = read_certificates(&self.path.join(&file))?;
+            let seconds = certificates.iter().map(x509::Certificate::expiry).min().unwrap_or(0);
             Ok(Expiry { file, seconds })
         };
-        cas.chain(self.leaves().into_iter().map(|leaf| leaf.stem)).map(describe).collect()
+        files
+            .filter(|file| !file.starts_with("clients/") || self.path.join(file).exists())
+            .map(describe)
+            .collect()
+    }
+
+    /// Gives these variables in the chosen hosts' `etcd.conf` their generated values. The operator's other changes stay.
+    pub fn update_settings(&mut self, is_chosen: impl Fn(&Host) -> bool, names: &[&str]) -> Result<(), Failure> {
+        for host in self.description.hosts.clone().iter().filter(|host| is_chosen(host)) {
+            let file = format!("hosts/{}/etcd.conf", host.name);
+            if let Some(present) = self.content(&self.path.join(&file))? {
+                let updated = settings::update(&present, &settings::of_member(&self.description, host), names);
+                self.add(&file, updated, Kind::Secret);
+            }
+        }
+        Ok(())
+    }
+
+    /// Also brings the files of earlier releases up to date.
+    fn add_settings(&mut self, host: &Host) -> Result<(), Failure> {
+        let file = format!("hosts/{}/etcd.conf", host.name);
+        let Some(present) = self.content(&self.path.join(&file))? else {
+            self.add(&file, settings::of_member(&self.description, host), Kind::Secret);
+            return Ok(());
+        };
+        let mut names = Vec::new();
+        if settings::value(&present, "STRICT_BOOTSTRAP").is_none() {
+            names.push("STRICT_BOOTSTRAP");
+        }
+        if self.description.has_run()
+            && settings::value(&present, "INITIAL_CLUSTER_STATE").as_deref() != Some("existing")
+        {
+            names.extend(["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"]);
+        }
+        self.update_settings(|other| other == host, &names)
     }
 
     /// Brings all files in line with the description, and renews the certificates of the chosen hosts and clients.
     pub fn write(&mut self, renews: impl Fn(&str) -> bool) -> Result<(), Failure> {
-        if !self.new_cas.is_empty() {
+        if self.has_new_ca {
             self.warn_of_shared_ca()?;
         }
-        let mut files = Vec::new();
-        let mut add = |name: String, content: String, kind| {
-            let path = self.path.join(name);
-            files.push(Pending { path, content, kind });
-        };
-        for (stem, ca) in &self.new_cas {
-            add(format!("{stem}-key.pem"), ca.key().serialize_pem(), Kind::Key);
-            add(format!("{stem}.pem"), ca.pem.clone(), Kind::Public);
-        }
-        let description = &self.description;
-        let json = serde_json::to_string_pretty(description).map_err(|error| Failure::new(error.to_string()))?;
-        add(DESCRIPTION.to_owned(), json + "\n", Kind::Secret);
-        for role in Role::BOTH {
-            let bundle = self.bundle(role)?;
-            for host in &description.hosts {
-                add(format!("hosts/{}/{}", host.name, role.bundle()), bundle.clone(), Kind::Public);
-            }
-        }
-        for host in &description.hosts {
-            let settings = format!("hosts/{}/etcd.conf", host.name);
-            // The operator may have added settings.
-            if !self.path.join(&settings).exists() {
-                add(settings, settings::of_member(description, host), Kind::Secret);
-            }
-            add(format!("hosts/{}/etcd.service", host.name), settings::unit(), Kind::Public);
-            add(
-                format!("hosts/{}/install.sh", host.name),
-                settings::INSTALL_SCRIPT.to_owned(),
-                Kind::Script,
-            );
-        }
+        let description = self.description.clone();
+        let json = serde_json::to_string_pretty(&description).map_err(|error| Failure::new(error.to_string()))?;
+        self.add(DESCRIPTION, json + "\n", Kind::Secret);
         let absolute = std::path::absolute(&self.path).map_err(|error| failed("stat", &self.path, &error))?;
         for Client { name: client, .. } in &description.clients {
-            let variables = settings::of_client(description, &absolute.join("clients").join(client));
-            add(format!("clients/{client}/ca.pem"), self.bundle(Role::Client)?, Kind::Public);
-            add(format!("clients/{client}/etcdctl.env"), variables, Kind::Public);
+            let variables = settings::of_client(&description, &absolute.join("clients").join(client));
+            self.add(&format!("clients/{client}/ca.pem"), self.bundle(Role::Client)?, Kind::Public);
+            self.add(&format!("clients/{client}/etcdctl.env"), variables, Kind::Public);
         }
-        for role in Role::BOTH {
-            files.extend(self.issue(role, &renews)?);
+        self.issue(&renews)?;
+        for host in &description.hosts {
+            for role in Role::BOTH {
+                self.add(&format!("hosts/{}/{}", host.name, role.bundle()), self.bundle(role)?, Kind::Public);
+            }
+            self.add_settings(host)?;
+            self.add(&format!("hosts/{}/etcd.service", host.name), settings::unit(), Kind::Public);
+            self.add(
+                &format!("hosts/{}/install.sh", host.name),
+                installer::script(self, host)?,
+                Kind::Script,
+            );
         }
         create_directory(&self.path)?;
         if self.lock.is_none() {
             self.lock = Some(lock(&self.path)?);
         }
-        files.iter().try_for_each(Pending::write)
-    }
-
-    /// The keys and certificates of one CA that are missing, to be renewed, or from another CA.
-    fn issue(&mut self, role: Role, renews: &impl Fn(&str) -> bool) -> Result<Vec<Pending>, Failure> {
-        let stem = ca_stem(role, self.description.generations(role).signing);
-        let ca_file = self.path.join(format!("{stem}.pem"));
-        let ca = match self.new_cas.remove(&stem) {
-            Some(ca) => ca,
-            None => read_ca(&ca_file, &self.path.join(format!("{stem}-key.pem")))?,
-        };
-        let mut files = Vec::new();
-        for mut leaf in self.leaves().into_iter().filter(|leaf| leaf.role == role) {
-            let [path, key_path] = [".pem", "-key.pem"].map(|end| self.path.join(format!("{}{end}", leaf.stem)));
-            let key = match read_if_present(&key_path)? {
-                Some(content) => authority::read_key(&content).map_err(|reason| malformed(&key_path, reason))?,
-                None => {
-                    let key = KeyPair::generate().map_err(|error| Failure::new(error.to_string()))?;
-                    let (path, content, kind) = (key_path, key.serialize_pem(), Kind::Key);
-                    files.push(Pending { path, content, kind });
-                    key
-                }
-            };
-            let present = read_if_present(&path)?.and_then(|content| authority::read_certificates(&content).ok());
-            let fits = |(certificate, _): &(x509::Certificate, _)| {
-                ca.has_signed(certificate) && certificate.key_bits() == key.public_key_raw()
-            };
-            if renews(&leaf.owner) || !present.is_some_and(|certificates| fits(&certificates[0])) {
-                let mut issued = ca.issue(&leaf.subject, &key, self.description.days);
-                // A CA with name constraints can sign only the host's own names. The first of them is its address.
-                if issued.is_err() && !leaf.subject.sans.is_empty() {
-                    let address = leaf.subject.sans[0].clone();
-                    leaf.subject.sans.retain(|san| *san == address || !LOCAL_NAMES.contains(&&**san));
-                    issued = ca.issue(&leaf.subject, &key, self.description.days);
-                    self.warnings
-                        .push(format!("the CA's name constraints keep localhost out of {}.pem", leaf.stem));
-                }
-                let content = issued.map_err(|reason| {
-                    Failure::new(format!("the {} CA cannot sign {}.pem: {reason}", role.name(), leaf.stem))
-                })?;
-                files.push(Pending {
-                    path,
-                    content,
-                    kind: Kind::Public,
-                });
-            }
-        }
-        if !files.is_empty() && ca.expiry < authority::days_from_now(self.description.days) - 86_400 {
-            let time = backup::Moment { seconds: ca.expiry }.rfc3339();
-            self.warnings
-                .push(format!("the {} CA expires at {time}, and its certificates with it", role.name()));
-        }
-        Ok(files)
-    }
-}
-
-fn create_directory(path: &Path) -> Result<(), Failure> {
-    let created = OsDisk::default().create_dir_durably(path, 0o700);
-    created.map_err(|(_, error)| failed("mkdir", path, &error))
-}
-
-impl Pending {
-    /// Writes the file completely or not at all.
-    fn write(&self) -> Result<(), Failure> {
-        if self.kind != Kind::Key && fs::read(&self.path).is_ok_and(|present| present == self.content.as_bytes()) {
-            return Ok(());
-        }
-        let parent = self.path.parent().unwrap_or(Path::new("."));
-        create_directory(parent)?;
-        let mode = match self.kind {
-            Kind::Key | Kind::Secret => 0o600,
-            Kind::Public => 0o644,
-            Kind::Script => 0o755,
-        };
-        let write = || -> io::Result<()> {
-            let mut file = tempfile::NamedTempFile::new_in(parent)?;
-            file.write_all(self.content.as_bytes())?;
-            file.as_file().set_permissions(Permissions::from_mode(mode))?;
-            file.as_file().sync_all()?;
-            if self.kind == Kind::Key {
-                file.persist_noclobber(&self.path)?
-            } else {
-                file.persist(&self.path)?
-            };
-            File::open(parent)?.sync_all()
-        };
-        write().map_err(|error| failed("write", &self.path, &error))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_second_command_finds_the_directory_locked() {
-        let dir = tempfile::tempdir().unwrap();
-        let _first = lock(dir.path()).unwrap();
-        assert!(lock(dir.path()).unwrap_err().text.contains("another etcdutl"));
+        self.pending.drain(..).try_for_each(|file| file.write())
     }
 }

@@ -1,14 +1,31 @@
 #!/bin/sh
 # Installs this directory's files for the etcd service. Run it as root, on the host that the directory is named after.
 #
-# The first run also installs the settings, and starts the member unless the argument is --no-start. A later run replaces
-# only the certificates, and restarts nothing.
-set -eu
+# The first run also installs the settings, and starts the member. A later run replaces the certificates, and restarts nothing.
+#
+#   --no-start       At the first run, do not start the member.
+#   --data-dir=DIR   At the first run, use DIR and any data in it, as after a restore or on a volume that has survived.
+#   --new-address    At a later run, also install the URLs that etcdutl cluster move-host has changed.
+#   --force          Skip the checks of the certificates.
+set -efu
 cd "$(dirname "$0")"
+# sudo and su can omit these.
+PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin
 settings=/etc/etcd/etcd.conf
+files="ca.pem peer-ca.pem server-key.pem server.pem peer-key.pem peer.pem"
+
+# etcdutl has derived these from the files.
+files_checksum=@CHECKSUM@
+valid_from=@VALID_FROM@
+valid_until=@VALID_UNTIL@
+peer_names=@NAMES@
+# It grows whenever the certificates move to a new CA.
+generation=@GENERATION@
+# The checksums of the CA files and peer keys that this host may have had until now.
+known=@KNOWN@
 
 fail() {
-  echo "Error: $*" >&2
+  printf 'Error: %s\n' "$*" >&2
   exit 1
 }
 
@@ -16,74 +33,224 @@ fail() {
 value() {
   variable=$1
   shift
-  cat "$@" 2>/dev/null | sed -n "s/^[[:space:]]*$variable=//p" | tail -n 1 | tr -d "\"'\r"
+  sed -n "s/^[[:space:]]*$variable=//p" "$@" 2>/dev/null | tail -n 1 | tr -d "\"'\r"
 }
 
 installed() { value "$1" /etc/default/etcd $settings; }
+checksum() { cat "$@" 2>/dev/null | sha256sum | cut -c 1-16; }
+is_known() { case " $known " in *" $(checksum "/etc/etcd/$1") "*) true ;; *) is_same "$1" ;; esac; }
+is_same() { for it; do [ "$(checksum "$it")" = "$(checksum "/etc/etcd/$it")" ] || return 1; done; }
+etcd_can() { chroot --userspec=etcd / test "$@"; }
 
-# Replaces a file in one step, because a running member may read it at any time.
-replace() { # FILE OWNER MODE
-  install -o "$2" -g "$(id -g etcd)" -m "$3" "$1" "/etc/etcd/$1.new"
-  mv -f "/etc/etcd/$1.new" "/etc/etcd/$1"
+append() { # FILE VARIABLE VALUE
+  [ -z "$(tail -c 1 "$1" 2>/dev/null)" ] || echo >>"$1"
+  printf "%s='%s'\n" "$2" "$3" >>"$1"
 }
 
-[ $# = 0 ] || [ "$*" = --no-start ] || fail "the only option is --no-start."
-[ "$(id -u)" = 0 ] || fail "run this script as root."
-[ -d /run/systemd/system ] || fail "this host does not run systemd. Copy the .pem files to /etc/etcd, and start etcd with the variables of etcd.conf."
-for file in etcd.conf ca.pem peer-ca.pem server.pem server-key.pem peer.pem peer-key.pem; do
-  [ -s $file ] || fail "$PWD/$file is missing or empty. Copy the directory again."
-done
-name=$(value ETCD_NAME etcd.conf)
+adopt() { # VARIABLE...
+  for it; do
+    wanted=$(value "$it" etcd.conf)
+    [ -n "$wanted" ] || continue
+    [ "$(installed "$it")" != "$wanted" ] || continue
+    append $settings "$it" "$wanted"
+    echo "Set $it=$wanted in $settings, for the next start."
+  done
+}
+
+check_files() {
+  # shellcheck disable=SC2086 # It is a list.
+  [ "$(checksum $files)" = "$files_checksum" ] ||
+    fail "the .pem files in $PWD do not belong to this script. Copy the directory again. If you have changed them yourself, add --force."
+  ! is_same server.pem peer.pem || return 0
+  [ "$(date +%s)" -ge "$valid_from" ] ||
+    fail "these certificates are valid only from $(date -u -d "@$valid_from"). Correct this host's clock, or correct the other machine's and run etcdutl cluster renew."
+  [ "$(date +%s)" -lt "$valid_until" ] ||
+    fail "these certificates expired on $(date -u -d "@$valid_until"). If this host's clock is right, run etcdutl cluster renew."
+}
+
+check_not_outdated() {
+  advice="Use the current directory. If it is lost, see etcdutl cluster rebuild --help. To replace the installed files anyway, add --force."
+  for file in ca.pem peer-ca.pem; do
+    [ ! -s /etc/etcd/$file ] || is_known $file ||
+      fail "/etc/etcd/$file is from a later CA rotation than these files, or was changed by hand. $advice"
+  done
+  if is_same ca.pem peer-ca.pem && [ "0$(value GENERATION /etc/etcd/rotation)" -gt "$generation" ]; then
+    fail "this host is at a later step of the CA rotation than these files. $advice"
+  fi
+}
+
+check_address() {
+  address=$(installed ETCD_INITIAL_ADVERTISE_PEER_URLS | sed 's|,.*||; s|^.*://||; s|:[0-9]*$||' | tr -d '[]' | tr '[:upper:]' '[:lower:]')
+  [ -n "$address" ] || return 0
+  for pattern in $peer_names; do
+    # shellcheck disable=SC2254 # A name can be a wildcard.
+    case ${address%.} in $pattern) return 0 ;; esac
+  done
+  fail "these certificates are not valid for $address, this member's address. Use the current directory, or if the host is moving, add --new-address."
+}
+
+# Without its volume, a member with data looks empty.
+check_mounted() { # DIRECTORY
+  point=$(realpath -m "$1")
+  while [ "$point" != / ]; do
+    if findmnt --fstab --mountpoint "$point" >/dev/null 2>&1 && ! mountpoint -q "$point"; then
+      fail "/etc/fstab has a volume for $point, which is not mounted. Mount it, and run this script again."
+    fi
+    point=$(dirname "$point")
+  done
+}
+
+# A directory with other contents may be shared, so its owner stays.
+give_to_etcd() { # DIRECTORY
+  [ -d "$1" ] || install -d -m 700 "$1"
+  if [ -d "$1/member" ] || [ -z "$(find "$1/" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name '*.wal' ! -name '*.tmp')" ]; then
+    chown etcd: "$1"
+    find "$1/" -mindepth 1 -maxdepth 1 \( -name member -o -name '*.wal' -o -name '*.tmp' \) -exec chown -R etcd: {} +
+  fi
+  etcd_can -w "$1" || fail "the user etcd cannot write to $1. Check the owners and modes with: namei -l $1"
+}
+
+await_mounts() {
+  directories=$(installed ETCD_DATA_DIR && echo && installed ETCD_WAL_DIR)
+  install -d -m 755 /etc/systemd/system/etcd.service.d
+  printf '[Unit]\n%s\n' "$(echo "$directories" | sed -n 's|%|%%|g; s|^/.*|RequiresMountsFor="&"|p')" >/etc/systemd/system/etcd.service.d/quorate-mounts.conf
+  systemctl daemon-reload
+}
 
 install_certificates() {
-  for file in server-key.pem peer-key.pem; do replace $file etcd 600; done
-  for file in ca.pem peer-ca.pem server.pem peer.pem; do replace $file root 644; done
+  rm -rf /etc/etcd/.staged
+  install -d -m 755 /etc/etcd/.staged
+  for file in $files; do
+    case $file in *-key.pem) owner=etcd mode=600 ;; *) owner=root mode=644 ;; esac
+    install -o $owner -g "$(id -g etcd)" -m $mode "$file" /etc/etcd/.staged
+    etcd_can -r "/etc/etcd/.staged/$file" || fail "the user etcd cannot read files in /etc/etcd. Check the owners and modes with: namei -l /etc/etcd"
+  done
+  printf 'FORMAT=1\nGENERATION=%s\n' "$generation" >/etc/etcd/.staged/rotation
+  # shellcheck disable=SC2086 # It is a list.
+  if [ -e /etc/etcd/peer.pem ] && ! is_same $files; then
+    install -d -m 700 /etc/etcd/previous
+    for file in $files; do [ ! -e "/etc/etcd/$file" ] || cp -p "/etc/etcd/$file" /etc/etcd/previous; done
+    echo "The previous certificates are in /etc/etcd/previous."
+  fi
+  # One process moves them all, because a handshake fails while a key does not match its certificate.
+  # shellcheck disable=SC2086
+  (cd /etc/etcd/.staged && sync $files && mv -f $files rotation .. && sync ..)
+  rmdir /etc/etcd/.staged
 }
 
-if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $settings; then
-  # A restore can change the token, and a host can get new keys, but not both at once.
-  if ! cmp -s peer-key.pem /etc/etcd/peer-key.pem; then
+# A member is active only once its cluster has a quorum. After a crash, it has no process for five seconds.
+stays_up() {
+  seconds=0
+  for _ in $(seq 15); do
+    sleep 1
+    if systemctl is-active --quiet etcd || [ "0$(systemctl show --property=MainPID --value etcd)" -gt 0 ]; then
+      seconds=$((seconds + 1))
+      [ $seconds -lt 3 ] || return 0
+    else
+      seconds=0
+    fi
+  done
+  return 1
+}
+
+renew() {
+  # A restore can change the token, and a host can get new keys.
+  if ! is_known peer-key.pem; then
     [ "$(installed ETCD_INITIAL_CLUSTER_TOKEN)" = "$(value ETCD_INITIAL_CLUSTER_TOKEN etcd.conf)" ] ||
-      fail "$settings or /etc/default/etcd has the settings of another cluster. If that member is obsolete, stop it, and move its settings and its data away."
+      fail "$settings or /etc/default/etcd has the settings of another cluster. If its directory is lost, see etcdutl cluster rebuild --help. If that member is obsolete, stop it, and move its settings and its data away."
     [ "$(installed ETCD_NAME)" = "$name" ] || fail "these files are for $name, but this host is $(installed ETCD_NAME)."
+  fi
+  [ -z "$chosen_data" ] || [ "$chosen_data" = "$(installed ETCD_DATA_DIR)" ] ||
+    fail "this host is already set up. Give $chosen_data to the user etcd, and set ETCD_DATA_DIR in $settings."
+  if [ $is_forced = no ]; then
+    check_files
+    check_not_outdated
+    [ $is_moving = yes ] || check_address
   fi
   install_certificates
   echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
-  cmp -s etcd.conf $settings || echo "$settings differs from the one here, and was kept."
+  # These act only if the member loses its data, and then keep it from forming another cluster.
+  [ -n "$(installed ETCD_STRICT_BOOTSTRAP)" ] || adopt ETCD_STRICT_BOOTSTRAP
+  if [ "$(installed ETCD_INITIAL_CLUSTER_STATE) $(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" = "new existing" ]; then
+    adopt ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE
+  fi
+  [ $is_moving = no ] ||
+    adopt ETCD_LISTEN_CLIENT_URLS ETCD_ADVERTISE_CLIENT_URLS ETCD_LISTEN_PEER_URLS ETCD_INITIAL_ADVERTISE_PEER_URLS ETCD_INITIAL_CLUSTER
+  await_mounts
+  is_same etcd.conf || echo "$settings differs from the one here, and was kept."
   systemctl is-active --quiet etcd || echo "The member is not running, or not ready. To start it: systemctl enable --now etcd"
-  exit
-fi
+}
 
-# A member can also be configured by a drop-in or a YAML file.
-! systemctl is-active --quiet etcd || fail "another member runs on this host. If it is obsolete, stop it, and move its files away."
-for file in *.pem; do
-  [ ! -e "/etc/etcd/$file" ] || cmp -s "$file" "/etc/etcd/$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
+check_unused() {
+  # A member can also be configured by a drop-in or a YAML file.
+  ! systemctl is-active --quiet etcd || fail "another member runs on this host. If it is obsolete, stop it, and move its files away."
+  for file in $files; do
+    [ ! -e "/etc/etcd/$file" ] || is_same "$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
+  done
+  [ -z "$chosen_data" ] || return 0
+  # After a restore, the current data is not in the directory of etcd.conf.
+  found=$(find "$data/" /var/lib/etcd/ -maxdepth 3 -path '*/member/snap' 2>/dev/null | sed 's|/*member/snap$||' | sort -u | tr '\n' ' ')
+  [ -z "$found" ] ||
+    fail "this host holds a member's data in: ${found% }. To start $name on its current data, add --data-dir=DIR. If all of it is obsolete, move it out of /var/lib/etcd, or name a new directory."
+}
+
+set_up() {
+  data=${chosen_data:-$(value ETCD_DATA_DIR etcd.conf)}
+  data=${data:-/var/lib/etcd/default}
+  wal=$(value ETCD_WAL_DIR etcd.conf)
+  for directory in "$data" ${wal:+"$wal"}; do check_mounted "$directory"; done
+  check_unused
+  [ -z "$wal" ] || [ ! -d "$data/member/wal" ] || fail "$data has its own WAL. Remove ETCD_WAL_DIR from $PWD/etcd.conf."
+  [ $is_forced = yes ] || check_files
+  unit=
+  for directory in /usr/lib /lib /etc; do
+    [ ! -e $directory/systemd/system/etcd.service ] || unit=$directory/systemd/system/etcd.service
+  done
+  if [ -z "$unit" ]; then
+    [ -x /usr/local/bin/etcd ] || fail "etcd is not installed. Install the package, or the archive's binaries in /usr/local/bin."
+  elif ! grep -Rqs "^EnvironmentFile=-\{0,1\}$settings" "$unit" /etc/systemd/system/etcd.service.d; then
+    fail "$unit does not read $settings. Install Quorate's package, or replace that unit with $PWD/etcd.service."
+  fi
+
+  getent passwd etcd >/dev/null || useradd --system --user-group --home-dir /var/lib/etcd --shell /usr/sbin/nologin etcd
+  # It belongs to root on a new volume, and to a former user ID after a reinstallation.
+  etcd_can -w /var/lib/etcd || install -d -o etcd -g "$(id -g etcd)" -m 700 /var/lib/etcd
+  for directory in "$data" ${wal:+"$wal"}; do give_to_etcd "$directory"; done
+  [ -d /etc/etcd ] || install -d -m 755 /etc/etcd
+  install_certificates
+  [ -n "$unit" ] || install -m 644 etcd.service /etc/systemd/system/etcd.service
+  install -g "$(id -g etcd)" -m 640 etcd.conf $settings.new
+  [ -z "$chosen_data" ] || append $settings.new ETCD_DATA_DIR "$chosen_data"
+  mv -f $settings.new $settings
+  await_mounts
+  if [ $starts = no ]; then
+    echo "Installed the files of $name. To start it: systemctl enable --now etcd"
+    return
+  fi
+  systemctl enable --quiet etcd
+  systemctl start --no-block etcd
+  if ! stays_up; then
+    journalctl --unit=etcd --lines=5 --no-pager >&2 || true
+    fail "$name is installed, but does not stay up on $data. Read journalctl -u etcd, correct $settings, and run: systemctl restart etcd"
+  fi
+  echo "Started $name. A new cluster forms once all members run. Its log: journalctl -u etcd"
+}
+
+starts=yes is_forced=no is_moving=no chosen_data=
+for argument; do
+  case $argument in
+    --no-start) starts=no ;;
+    --force) is_forced=yes ;;
+    --new-address) is_moving=yes ;;
+    --data-dir=*[\'\"\\]*) fail "--data-dir must have no quote or backslash." ;;
+    --data-dir=/?*) chosen_data=${argument#*=} ;;
+    *) fail "the options are --no-start, --data-dir=ABSOLUTE-PATH, --new-address and --force." ;;
+  esac
 done
-data=$(value ETCD_DATA_DIR etcd.conf)
-[ ! -e "$data/member" ] || fail "$data holds another member's data. If it is obsolete, stop the service, and move that directory away."
-
-unit=
-for directory in /usr/lib /lib /etc; do
-  [ ! -e $directory/systemd/system/etcd.service ] || unit=$directory/systemd/system/etcd.service
+[ "$(id -u)" = 0 ] || fail "run this script as root."
+[ -d /run/systemd/system ] || fail "this host does not run systemd. Copy the .pem files to /etc/etcd, and start etcd with the variables of etcd.conf."
+for file in etcd.conf $files; do
+  [ -s "$file" ] || fail "$PWD/$file is missing or empty. Copy the directory again."
 done
-if [ -z "$unit" ]; then
-  [ -x /usr/local/bin/etcd ] || fail "etcd is not installed. Install the package, or the archive's binaries in /usr/local/bin."
-elif ! grep -qs "^EnvironmentFile=-\{0,1\}$settings" "$unit" /etc/systemd/system/etcd.service.d/*.conf; then
-  fail "$unit does not read $settings. Install Quorate's package, or replace that unit with $PWD/etcd.service."
-fi
-
-getent passwd etcd >/dev/null || useradd --system --user-group --home-dir /var/lib/etcd --shell /usr/sbin/nologin etcd
-[ -d /var/lib/etcd ] || install -d -o etcd -g "$(id -g etcd)" -m 700 /var/lib/etcd
-[ -d /etc/etcd ] || install -d -m 755 /etc/etcd
-install_certificates
-[ -n "$unit" ] || install -m 644 etcd.service /etc/systemd/system/etcd.service
-systemctl daemon-reload
-replace etcd.conf root 640
-if [ $# != 0 ]; then
-  echo "Installed the files of $name. To start it: systemctl enable --now etcd"
-  exit
-fi
-systemctl enable --quiet etcd
-# A member is ready only once its cluster has a quorum.
-systemctl start --no-block etcd
-echo "Started $name. It is ready once most members run. Its log: journalctl -u etcd"
+name=$(value ETCD_NAME etcd.conf)
+if grep -qsE '^[[:space:]]*(ETCD_[A-Z0-9_]+|DAEMON_ARGS)=' /etc/default/etcd $settings; then renew; else set_up; fi

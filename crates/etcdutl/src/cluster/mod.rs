@@ -3,16 +3,24 @@
 //! Invariants:
 //!
 //! - `cluster.json` and the CAs are the only state. Each command changes the description, and then derives all other
-//!   files from it, so a command that was interrupted can be repeated. Only `init` needs an empty directory again.
+//!   files from it, so a command that was interrupted can be repeated. Only `init` and `rebuild` need an empty
+//!   directory again.
 //! - Every file is computed and verified before the first is written, so bad input writes nothing.
-//! - No key is overwritten or deleted, and no CA key is copied to a host or a client. A renewal keeps the key, so a host
-//!   replaces a single file, and never has a certificate that does not match its key.
+//! - No key that was in use is deleted, and no CA key is copied to a host or a client. A renewal keeps the key. A new CA
+//!   certifies only new keys, and the old ones move to `retired`.
+//! - The files form a cluster only while all hosts are empty, and never once a host has been added or removed.
 
 mod authority;
 pub mod description;
 mod directory;
+mod files;
+mod installer;
+mod leaves;
+mod rebuild;
 mod settings;
 pub mod steps;
 
 pub use authority::{CA_DAYS, ExistingCa, Role, unix_now};
 pub use directory::{Directory, Expiry};
+pub use rebuild::rebuild;
+pub use settings::OWN_URLS;

@@ -6,7 +6,13 @@ use std::path::Path;
 use super::description::{Description, Host, url};
 use crate::print::shell_word;
 
-pub const INSTALL_SCRIPT: &str = include_str!("install.sh");
+/// The variables that have a host's own address.
+pub const OWN_URLS: [&str; 4] = [
+    "LISTEN_CLIENT_URLS",
+    "ADVERTISE_CLIENT_URLS",
+    "LISTEN_PEER_URLS",
+    "INITIAL_ADVERTISE_PEER_URLS",
+];
 
 /// The package's unit, for the binary of the archive.
 pub fn unit() -> String {
@@ -41,8 +47,9 @@ pub fn of_member(cluster: &Description, host: &Host) -> String {
         ("LISTEN_PEER_URLS", &url(bound, cluster.peer_port)),
         ("INITIAL_ADVERTISE_PEER_URLS", &peer_url(host)),
         ("INITIAL_CLUSTER", &members.join(",")),
-        ("INITIAL_CLUSTER_STATE", if host.joins { "existing" } else { "new" }),
+        ("INITIAL_CLUSTER_STATE", if cluster.has_run() { "existing" } else { "new" }),
         ("INITIAL_CLUSTER_TOKEN", &cluster.token),
+        ("STRICT_BOOTSTRAP", "true"),
         ("CERT_FILE", "/etc/etcd/server.pem"),
         ("KEY_FILE", "/etc/etcd/server-key.pem"),
         ("TRUSTED_CA_FILE", "/etc/etcd/ca.pem"),
@@ -64,6 +71,35 @@ pub fn of_member(cluster: &Description, host: &Host) -> String {
         text += &format!("ETCD_{name}={quote}{value}{quote}\n");
     }
     text
+}
+
+fn lines(file: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    file.split_inclusive(|byte| *byte == b'\n')
+}
+
+fn assigned<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
+    line.trim_ascii().strip_prefix(format!("ETCD_{name}=").as_bytes())
+}
+
+/// The last value of a variable in an `etcd.conf`.
+pub fn value(file: &[u8], name: &str) -> Option<String> {
+    let value = lines(file).rev().find_map(|line| assigned(line, name))?;
+    Some(String::from_utf8_lossy(value).trim_matches(['"', '\'']).to_owned())
+}
+
+/// `file` with the lines that `generated` has for these variables.
+pub fn update(file: &[u8], generated: &str, names: &[&str]) -> Vec<u8> {
+    let mut updated: Vec<&[u8]> = lines(file).collect();
+    for name in names {
+        let is_its = |line: &&[u8]| assigned(line, name).is_some();
+        let line = lines(generated.as_bytes()).find(is_its).expect("the variable is generated");
+        match updated.iter().rposition(is_its) {
+            Some(at) => updated[at] = line,
+            None if updated.last().is_some_and(|last| !last.ends_with(b"\n")) => updated.extend([b"\n", line]),
+            None => updated.push(line),
+        }
+    }
+    updated.concat()
 }
 
 /// `etcdctl.env`, for a shell to source. `directory` is the client's, and absolute.

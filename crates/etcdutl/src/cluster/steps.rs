@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use super::Directory;
 use super::description::{ADMIN, Client, Host, url};
+use super::leaves::retired;
+use super::{Directory, Role};
 use crate::print::shell_word;
 
 /// A path in the directory, as a word of a command.
@@ -67,12 +68,78 @@ pub fn after_add_host(directory: &Directory, host: &Host) -> String {
          2. Add it as a learner. The list that this prints must match the one in its etcd.conf:\n{}     \
          etcdctl member add {} --learner --peer-urls={}\n\
          3. Start it:\n{}\
-         4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n",
+         4. Once it has caught up, promote it with the ID from step 2:\n     etcdctl member promote ID\n\
+         5. Delete older copies of the other hosts' files, and tell those hosts that the cluster has grown:\n{}",
         open_ports(directory),
         load_admin(directory),
         host.name,
         shell_word(url(&host.address, directory.description.peer_port)),
-        copy_and_install(directory, [host])
+        copy_and_install(directory, [host]),
+        copy_and_install(directory, directory.description.hosts.iter().filter(|other| *other != host))
+    )
+}
+
+pub fn after_move(directory: &Directory, host: &Host) -> String {
+    format!(
+        "1. Register the new address, with the ID from etcdctl member list:\n     \
+         etcdctl member ok-to-stop {} --wait\n     etcdctl member update ID --peer-urls={}\n\
+         2. Give the host that address, and restart its member with the new files:\n{}{} --new-address\n     \
+         ssh -t {} sudo systemctl restart etcd\n\
+         3. Update the endpoints of all clients, and check the cluster:\n{}     etcdctl doctor\n",
+        host.name,
+        shell_word(url(&host.address, directory.description.peer_port)),
+        copy(directory, host),
+        install(host).trim_end(),
+        host.address,
+        load_admin(directory)
+    )
+}
+
+pub fn after_rebuild(directory: &Directory) -> String {
+    format!(
+        "Wrote {}, and began a CA rotation.\n{}The administrator's new certificate then works:\n{}     etcdctl doctor\n\
+         Add each other client again, and give it its files:\n{}Only when all of them have these files, run:\n{}",
+        shell_word(directory.path.display()),
+        distribute(directory, |_| true, false),
+        load_admin(directory),
+        command(directory, "add-client NAME"),
+        command(directory, "rotate-ca switch")
+    )
+}
+
+pub fn after_cutover(directory: &Directory) -> String {
+    let cluster = &directory.description;
+    let restart = |host: &Host| format!("     ssh -t {} sudo systemctl restart --no-block etcd\n", host.address);
+    let proofs: String = cluster
+        .hosts
+        .iter()
+        .flat_map(|host| Role::BOTH.map(|role| try_old_key(directory, host, role)))
+        .collect();
+    format!(
+        "All CAs and keys are new. Clients fail until you have taken these steps.\n{}\
+         Restart every member, to close the connections with old keys:\n{}\
+         Check the cluster, and look for members and users that you do not know:\n{}     etcdctl doctor\n     etcdctl user list\n\
+         Each of these commands presents an old key, and must fail with a TLS error:\n{proofs}\
+         Also replace any credentials in etcd.conf and in the backup's URL.\n",
+        distribute(directory, |_| true, true),
+        cluster.hosts.iter().map(restart).collect::<String>(),
+        load_admin(directory)
+    )
+}
+
+/// It skips the check of the server, because a host that still has the old files would fail that check too.
+fn try_old_key(directory: &Directory, host: &Host, role: Role) -> String {
+    let cluster = &directory.description;
+    let (file, port) = match role {
+        Role::Client => ("server", cluster.client_port),
+        Role::Peer => ("peer", cluster.peer_port),
+    };
+    let stem = format!("{}/hosts/{}/{file}", retired(cluster.generations(role).signing), host.name);
+    format!(
+        "     curl -sS --noproxy '*' --insecure --cert {} --key {} {}\n",
+        word(directory, &format!("{stem}.pem")),
+        word(directory, &format!("{stem}-key.pem")),
+        shell_word(url(&host.address, port) + "/version")
     )
 }
 

@@ -1,7 +1,7 @@
 //! The commands that prepare a cluster's certificates and settings.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ::backup::{Moment, Target};
 use compat::cobra::{Arguments, Command, Flag, Kind, Values};
@@ -12,7 +12,7 @@ use compat::{gojson, output};
 use super::Run;
 use crate::Failure;
 use crate::cluster::description::{self, ADMIN, Client, Description, FORMAT, Generations};
-use crate::cluster::{CA_DAYS, Directory, ExistingCa, Expiry, Role, steps, unix_now};
+use crate::cluster::{CA_DAYS, Directory, ExistingCa, Expiry, OWN_URLS, Role, rebuild, steps, unix_now};
 use crate::print::Format;
 
 const DIR: Flag = Flag::new("dir", Kind::Text, "", "The directory that cluster init has written").required();
@@ -23,6 +23,14 @@ const SAN: Flag = Flag::new(
     "A further DNS name or IP address: NAME=SAN for one host's certificates, or SAN for every server certificate (repeatable)",
 );
 const ZONE: Flag = Flag::new("zone", Kind::List, "", "A host's failure domain, as NAME=ZONE (repeatable)");
+const OUTPUT: Flag =
+    Flag::new("output", Kind::Text, "", "Directory to create; it must be empty or not exist").required();
+const DAYS: Flag = Flag::new(
+    "days",
+    Kind::Uint,
+    "365",
+    "Lifetime of the hosts' and clients' certificates, in days",
+);
 const CA_CERT: Flag = Flag::new(
     "ca-cert",
     Kind::Text,
@@ -53,11 +61,11 @@ An address is an IP address or a DNS name. The command connects to nothing.
 
 Example: etcdutl cluster init etcd1=192.168.1.11 etcd2=192.168.1.12 etcd3=192.168.1.13 --output=prod",
             flags: &[
-                Flag::new("output", Kind::Text, "", "Directory to create; it must be empty or not exist").required(),
+                OUTPUT,
                 SAN,
                 ZONE,
                 Flag::new("backup-to", Kind::Text, "", "URL of the members' continuous backup; empty disables it"),
-                Flag::new("days", Kind::Uint, "365", "Lifetime of the hosts' and clients' certificates, in days"),
+                DAYS,
                 Flag::new("client-port", Kind::Uint, "2379", "TCP port for clients"),
                 Flag::new("peer-port", Kind::Uint, "2380", "TCP port for the other members"),
                 CA_CERT,
@@ -85,6 +93,12 @@ Example: etcdutl cluster init etcd1=192.168.1.11 etcd2=192.168.1.12 etcd3=192.16
             ..Command::new("remove-host <name>", "Omits a removed member from the files that are written later")
         },
         Command {
+            arguments: Arguments::Exactly(1),
+            flags: &[DIR],
+            run: Some(run_move_host),
+            ..Command::new("move-host <name=address>", "Gives a host another address")
+        },
+        Command {
             long: "Issues a client certificate, whose common name is <name>.
 
 For the names kube-apiserver and prometheus, it also prints that program's settings.",
@@ -97,6 +111,20 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
             ..Command::new("add-client <name>", "Issues a client certificate")
         },
         Command {
+            arguments: Arguments::Exactly(1),
+            flags: &[DIR],
+            run: Some(run_remove_client),
+            ..Command::new("remove-client <name>", "Omits a client from later renewals and rotations")
+        },
+        Command {
+            long: "Replaces a lost directory. Each argument is a copy of one host's /etc/etcd.
+
+The old CA keys are not needed: the command begins a CA rotation, and prints the remaining steps.",
+            flags: &[OUTPUT, DAYS, CA_CERT, CA_KEY, PEER_CA_CERT, PEER_CA_KEY],
+            run: Some(run_rebuild),
+            ..Command::new("rebuild <directory>...", "Replaces a lost directory from the files on the hosts")
+        },
+        Command {
             arguments: Arguments::Exactly(0),
             flags: &[DIR],
             run: Some(run_expiry),
@@ -105,7 +133,7 @@ For the names kube-apiserver and prometheus, it also prints that program's setti
         Command {
             flags: &[
                 DIR,
-SAN,
+                SAN,
                 Flag::new("days", Kind::Uint, "0", "Lifetime of these and all later certificates, in days; 0 keeps it"),
             ],
             run: Some(run_renew),
@@ -115,11 +143,13 @@ SAN,
             long: "Replaces the CAs in three steps. Install the files on every host and client after each step.
 
   trust    creates the new CAs, which everyone then trusts beside the old ones
-  switch   issues all certificates from the new CAs
+  switch   issues all certificates from the new CAs, with new keys
   finish   stops trusting the old CAs
 
-Each step can be repeated.",
-            arguments: Arguments::OneOf(&["trust", "switch", "finish"]),
+Each step can be repeated.
+
+After a leak, cutover replaces both CAs and all keys at once. Clients fail until all have the new files.",
+            arguments: Arguments::OneOf(&["trust", "switch", "finish", "cutover"]),
             flags: &[
                 DIR,
                 Flag::new("only", Kind::Text, "", "With trust: replace only the client or the peer CA; empty replaces both"),
@@ -129,7 +159,7 @@ Each step can be repeated.",
                 PEER_CA_KEY,
             ],
             run: Some(run_rotate_ca),
-            ..Command::new("rotate-ca <trust|switch|finish>", "Replaces the CAs without downtime, in three steps")
+            ..Command::new("rotate-ca <trust|switch|finish|cutover>", "Replaces the CAs without downtime, in three steps")
         },
     ],
     ..Command::new("cluster <subcommand>", "Prepares a cluster's certificates and settings")
@@ -150,11 +180,22 @@ fn open(flags: &Values) -> Result<Directory, Failure> {
     Directory::open(directory_flag(flags, "dir")?)
 }
 
+fn warn(warning: &str) {
+    output::to_stderr(format!("Warning: {warning}.\n").as_bytes());
+}
+
+fn warn_of_absent_clients(directory: &Directory) {
+    for name in directory.absent_clients() {
+        warn(&format!(
+            "the client {name} has no certificate here, and gets new files at each renewal. If it is retired, run etcdutl \
+             cluster remove-client {name}"
+        ));
+    }
+}
+
 fn write(directory: &mut Directory, renews: impl Fn(&str) -> bool) -> Result<(), Failure> {
     directory.write(renews)?;
-    for warning in &directory.warnings {
-        output::to_stderr(format!("Warning: {warning}.\n").as_bytes());
-    }
+    directory.warnings.iter().for_each(|warning| warn(warning));
     Ok(())
 }
 
@@ -226,10 +267,7 @@ fn run_init(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
         backup_to: flags.text("backup-to").to_owned(),
         sans: description::assign_sans(&mut hosts, flags.list("san"))?,
         hosts: Vec::new(),
-        clients: vec![Client {
-            name: ADMIN.to_owned(),
-            user: "root".to_owned(),
-        }],
+        clients: vec![Client::admin()],
         client_ca: Generations::FIRST,
         peer_ca: Generations::FIRST,
     };
@@ -268,6 +306,8 @@ fn run_add_host(arguments: &[OsString], flags: &Values) -> Result<String, Failur
         }
     }
     warn_of_count(&mut directory);
+    // A host that has yet to join needs its own list, if it runs etcd.
+    directory.update_settings(|other| !other.joins, &["INITIAL_CLUSTER"])?;
     write(&mut directory, |_| false)?;
     Ok(steps::after_add_host(&directory, &host))
 }
@@ -283,10 +323,67 @@ fn run_remove_host(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     if hosts.is_empty() {
         return Err(Failure::arguments(format!("{name} is the only host")));
     }
+    // The others must form no cluster: the removed host may have the only data, and they would no longer ask it.
+    hosts.iter_mut().for_each(|host| host.joins = true);
+    directory.update_settings(|_| true, &["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"])?;
     write(&mut directory, |_| false)?;
     Ok(format!(
         "{name} is no longer listed, and you can delete {}. This does not change the running cluster: use etcdctl member \
          remove. Its certificates stay valid until they expire, or the CAs are rotated.\n",
+        files.display()
+    ))
+}
+
+fn run_move_host(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let Ok([given]) = <[_; 1]>::try_from(description::parse_hosts(&texts(arguments))?) else {
+        return Err(Failure::arguments("move one host at a time"));
+    };
+    let mut directory = open(flags)?;
+    let hosts = &mut directory.description.hosts;
+    if let Some(other) = hosts
+        .iter()
+        .find(|other| other.address == given.address && other.name != given.name)
+    {
+        return Err(Failure::arguments(format!("{} has the same address", other.name)));
+    }
+    let host = hosts.iter_mut().find(|host| host.name == given.name);
+    let host = host.ok_or_else(|| Failure::arguments(format!("there is no host {}", given.name)))?;
+    // The data may still be at the old address, where no other host would look for it.
+    (host.address, host.joins) = (given.address, true);
+    let host = host.clone();
+    directory.update_settings(|other| *other == host, &OWN_URLS)?;
+    directory.update_settings(|_| true, &["INITIAL_CLUSTER"])?;
+    write(&mut directory, |name| name == host.name)?;
+    Ok(steps::after_move(&directory, &host))
+}
+
+fn run_rebuild(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let (copies, existing) = (Vec::from_iter(arguments.iter().map(PathBuf::from)), existing_cas(flags)?);
+    let mut directory = rebuild(directory_flag(flags, "output")?, &copies, days(flags)?)?;
+    Role::BOTH
+        .into_iter()
+        .try_for_each(|role| directory.begin_rotation(role, &existing))?;
+    directory.update_settings(|_| true, &["INITIAL_CLUSTER"])?;
+    warn_of_count(&mut directory);
+    write(&mut directory, |_| false)?;
+    Ok(steps::after_rebuild(&directory))
+}
+
+fn run_remove_client(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
+    let (name, mut directory) = (texts(arguments).remove(0), open(flags)?);
+    description::check_client_name(&name)?;
+    let (files, clients) = (directory.path.join("clients").join(&name), &mut directory.description.clients);
+    if name == ADMIN {
+        return Err(Failure::arguments("the procedures need the client admin"));
+    }
+    if !files.exists() && clients.iter().all(|client| client.name != name) {
+        return Err(Failure::arguments(format!("there is no client {name}")));
+    }
+    clients.retain(|client| client.name != name);
+    write(&mut directory, |_| false)?;
+    Ok(format!(
+        "{name} is no longer listed, and you can delete {}. Its certificate stays valid until it expires, or the client CA \
+         is rotated. With authentication on, also delete its user.\n",
         files.display()
     ))
 }
@@ -327,7 +424,9 @@ fn run_expiry(_: &[OsString], flags: &Values) -> Result<String, Failure> {
         expires: Moment { seconds }.rfc3339(),
         days_left: (seconds - unix_now()).div_euclid(86_400),
     };
-    let rows: Vec<Row> = open(flags)?.expiries()?.into_iter().map(describe).collect();
+    let directory = open(flags)?;
+    warn_of_absent_clients(&directory);
+    let rows: Vec<Row> = directory.expiries()?.into_iter().map(describe).collect();
     match format {
         Format::Json => Ok(gojson::encode(&rows) + "\n"),
         Format::Fields => Err(Failure::format("fields not supported as output format")),
@@ -353,6 +452,7 @@ fn run_renew(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
         cluster.days = days(flags)?;
     }
     let is_chosen = |name: &str| names.is_empty() || names.iter().any(|chosen| chosen == name);
+    warn_of_absent_clients(&directory);
     write(&mut directory, is_chosen)?;
     Ok(format!(
         "Renewed. No member needs a restart.\n{}",
@@ -360,8 +460,29 @@ fn run_renew(arguments: &[OsString], flags: &Values) -> Result<String, Failure> 
     ))
 }
 
+/// It also drops a CA that a rotation has only just added, because that one has leaked too.
+fn cut_over(flags: &Values, existing: &[ExistingCa]) -> Result<String, Failure> {
+    if flags.given("only") {
+        return Err(Failure::arguments("a cutover replaces both CAs, so omit --only"));
+    }
+    let mut directory = open(flags)?;
+    if existing.iter().any(|ca| directory.has_held(ca)) {
+        return Err(Failure::arguments("this directory has held the key of that CA; name a new one"));
+    }
+    for role in Role::BOTH {
+        directory.begin_rotation(role, existing)?;
+        let generations = directory.description.generations_mut(role);
+        (generations.oldest, generations.signing) = (generations.newest, generations.newest);
+    }
+    write(&mut directory, |_| false)?;
+    Ok(steps::after_cutover(&directory))
+}
+
 fn run_rotate_ca(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let (step, existing) = (texts(arguments).remove(0), existing_cas(flags)?);
+    if step == "cutover" {
+        return cut_over(flags, &existing);
+    }
     let chosen: Vec<Role> = Role::BOTH
         .into_iter()
         .filter(|role| ["", role.name()].contains(&flags.text("only")))
@@ -413,7 +534,7 @@ fn run_rotate_ca(arguments: &[OsString], flags: &Values) -> Result<String, Failu
             then("rotate-ca switch")
         ),
         "switch" => format!(
-            "Step 2 of 3: use certificates from the new CA.\n{distribute}{}",
+            "Step 2 of 3: use new keys, with certificates from the new CA.\n{distribute}{}",
             then("rotate-ca finish")
         ),
         _ => format!(

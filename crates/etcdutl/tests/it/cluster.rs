@@ -70,13 +70,22 @@ impl Workspace {
         files
     }
 
-    /// The files that a command changes or deletes.
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn setting(&self, host: &str, name: &str) -> String {
+        variable(&self.path(&format!("prod/hosts/{host}/etcd.conf")), &format!("ETCD_{name}"))
+    }
+
+    /// The files that a command changes or deletes. Each `install.sh` follows the files beside it, and is left out.
     fn changes(&self, words: &str) -> Vec<String> {
         let before = self.files();
         self.succeed(words);
         let after = self.files();
         let changed = before.iter().filter(|(path, content)| after.get(*path) != Some(content));
         changed
+            .filter(|(path, _)| !path.ends_with("install.sh"))
             .map(|(path, _)| path.strip_prefix(self.path("prod")).unwrap().display().to_string())
             .collect()
     }
@@ -135,7 +144,7 @@ fn a_shell_reads_the_settings_as_they_were_given() {
         ("a", "ETCD_BACKUP_TO", "file:///b/$HOME&;c"),
         ("b", "ETCD_ZONE", "$(x)"),
         ("b", "ETCD_LISTEN_PEER_URLS", "https://[::2]:2380"),
-        ("b", "ETCD_INITIAL_CLUSTER_STATE", "new"),
+        ("b", "ETCD_INITIAL_CLUSTER_STATE", "existing"),
         ("c", "ETCD_LISTEN_PEER_URLS", "https://0.0.0.0:2380"),
         ("c", "ETCD_INITIAL_CLUSTER_STATE", "existing"),
         (
@@ -183,6 +192,15 @@ fn bad_input_is_named_and_writes_nothing() {
         ("add-client Admin", "another client"),
         ("renew d", "no host or client"),
         ("remove-host d", "no host"),
+        ("move-host d=192.0.2.9", "no host"),
+        ("move-host b=192.0.2.1", "same address"),
+        ("remove-client d", "no client"),
+        ("remove-client admin", "need the client admin"),
+        ("rotate-ca cutover --only=peer", "both CAs"),
+        (
+            "rotate-ca cutover --ca-cert=prod/ca/peer-1.pem --ca-key=prod/ca/peer-1-key.pem",
+            "has held",
+        ),
         ("rotate-ca switch", "no rotation"),
         ("rotate-ca finish", "no rotation"),
     ] {
@@ -236,12 +254,10 @@ fn hosts_trust_each_other_across_one_step_of_a_rotation() {
         for step in ["trust", "switch", "finish"] {
             workspace.run("cp", &format!("-r prod/hosts/a before-{round}-{step}"));
             let command = format!("rotate-ca {step} --dir=prod");
-            assert!(
-                workspace
-                    .changes(&command)
-                    .iter()
-                    .all(|file| !file.contains("key") && !file.ends_with(".conf"))
-            );
+            let changed = workspace.changes(&command);
+            assert!(changed.iter().all(|file| !file.ends_with(".conf")));
+            let keys = changed.iter().filter(|file| file.contains("key")).count();
+            assert_eq!(keys, if step == "switch" { 3 * 2 + 1 } else { 0 });
             assert_eq!(workspace.changes(&command), [""; 0], "{step} again");
             let (old, new) = (format!("before-{round}-{step}"), "prod/hosts/b".to_owned());
             for (ca, leaf) in [("ca.pem", "server.pem"), ("peer-ca.pem", "peer.pem")] {
@@ -280,7 +296,10 @@ fn an_interrupted_command_can_be_repeated() {
     let before = fs::read(&certificate).unwrap();
     workspace.succeed("rotate-ca switch --dir=prod");
     fs::write(&certificate, before).unwrap();
-    assert_eq!(workspace.changes("rotate-ca switch --dir=prod"), ["hosts/c/peer.pem"]);
+    assert_eq!(
+        workspace.changes("rotate-ca switch --dir=prod"),
+        ["hosts/c/peer-key.pem", "hosts/c/peer.pem"]
+    );
 }
 
 #[test]
@@ -304,4 +323,78 @@ fn a_ca_with_name_constraints_signs_the_names_that_it_may() {
     workspace.fail_without_writing("init a=a.example.org --ca-cert=cert --ca-key=key --output=prod", "a.example.org");
     let printed = workspace.succeed("init a=a.example.com --ca-cert=cert --ca-key=key --output=prod");
     assert!(printed.contains("keep localhost out") && workspace.verifies("cert", "prod/hosts/a/server.pem"));
+}
+
+#[test]
+fn the_files_form_no_cluster_after_a_change_of_the_hosts() {
+    for command in ["add-host d=192.0.2.4", "remove-host b", "move-host b=192.0.2.2"] {
+        let workspace = Workspace::initialized();
+        let before = workspace.setting("a", "INITIAL_CLUSTER");
+        assert_eq!(workspace.setting("a", "INITIAL_CLUSTER_STATE"), "new");
+        workspace.succeed(&format!("{command} --dir=prod"));
+        assert_eq!(workspace.setting("a", "INITIAL_CLUSTER_STATE"), "existing", "{command}");
+        assert_ne!(workspace.setting("a", "INITIAL_CLUSTER"), before, "{command}");
+    }
+}
+
+#[test]
+fn earlier_settings_gain_the_protection_and_keep_their_edits() {
+    let (workspace, file) = (Workspace::initialized(), "prod/hosts/a/etcd.conf");
+    let edited = workspace.read(file).replace("ETCD_STRICT_BOOTSTRAP=true\n", "") + "ETCD_ZONE=own";
+    fs::write(workspace.path(file), &edited).unwrap();
+    workspace.succeed("renew --dir=prod");
+    assert_eq!(workspace.read(file), edited + "\nETCD_STRICT_BOOTSTRAP=true\n");
+}
+
+#[test]
+fn no_file_keeps_the_old_address_of_a_moved_host() {
+    let workspace = Workspace::initialized();
+    workspace.succeed("move-host a=198.51.100.1 --dir=prod");
+    assert!(workspace.files().values().all(|content| !content.contains("192.0.2.1")));
+    assert!(workspace.verifies("prod/hosts/b/peer-ca.pem", "-verify_ip 198.51.100.1 prod/hosts/a/peer.pem"));
+}
+
+#[test]
+fn a_client_can_be_handed_over_and_removed() {
+    let workspace = Workspace::initialized();
+    workspace.succeed("add-client shop --dir=prod");
+    fs::remove_dir_all(workspace.path("prod/clients/shop")).unwrap();
+    let printed = workspace.succeed("expiry --dir=prod");
+    assert!(printed.contains("hosts/a/peer.pem") && printed.contains("remove-client shop"));
+    workspace.succeed("remove-client shop --dir=prod");
+    workspace.succeed("renew --dir=prod");
+    assert!(!workspace.path("prod/clients/shop").exists());
+}
+
+#[test]
+fn a_cutover_trusts_no_earlier_ca_and_retires_every_key() {
+    let workspace = Workspace::initialized();
+    workspace.succeed("rotate-ca trust --dir=prod");
+    let key = workspace.read("prod/hosts/a/peer-key.pem");
+    workspace.succeed("rotate-ca cutover --dir=prod");
+    assert_eq!(workspace.read("prod/hosts/a/peer-ca.pem"), workspace.read("prod/ca/peer-3.pem"));
+    assert_eq!(workspace.read("prod/retired/before-ca-3/hosts/a/peer-key.pem"), key);
+    assert_ne!(workspace.read("prod/hosts/a/peer-key.pem"), key);
+}
+
+#[test]
+fn a_rebuilt_directory_keeps_the_hosts_names_and_needs_no_old_ca_key() {
+    let workspace = Workspace::new();
+    workspace.succeed(&format!("{INIT} --san=lb.example.com --san=b=10.0.0.1"));
+    let token = workspace.setting("a", "INITIAL_CLUSTER_TOKEN");
+    fs::rename(workspace.path("prod"), workspace.path("old")).unwrap();
+    workspace.succeed("init d=192.0.2.4 --output=other");
+    workspace.fail_without_writing("rebuild old/hosts/a other/hosts/d --output=prod", "shares no CA");
+    workspace.succeed("rebuild old/hosts/a old/hosts/b old/hosts/c --output=prod");
+    assert_eq!(workspace.read("prod/hosts/b/peer.pem"), workspace.read("old/hosts/b/peer.pem"));
+    for client in ["old", "prod"] {
+        assert!(workspace.verifies("prod/hosts/a/ca.pem", &format!("{client}/clients/admin/client.pem")));
+    }
+    workspace.fail_without_writing("renew a --dir=prod", "rotate-ca");
+    for command in ["rotate-ca switch", "rotate-ca finish", "add-host d=192.0.2.4"] {
+        workspace.succeed(&format!("{command} --dir=prod"));
+    }
+    assert!(workspace.verifies("prod/hosts/a/peer-ca.pem", "-verify_ip 10.0.0.1 prod/hosts/b/peer.pem"));
+    assert!(workspace.verifies("prod/hosts/a/ca.pem", "-verify_hostname lb.example.com prod/hosts/d/server.pem"));
+    assert_eq!(workspace.setting("d", "INITIAL_CLUSTER_TOKEN"), token);
 }

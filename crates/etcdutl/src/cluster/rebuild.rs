@@ -1,0 +1,116 @@
+//! Replaces a lost directory, from copies of the hosts' `/etc/etcd`.
+//!
+//! All CAs that the hosts trust become the first generation, without keys. An ordinary rotation then replaces them.
+
+use std::path::{Path, PathBuf};
+
+use compat::url::split_host_port;
+
+use super::authority::{self, Role};
+use super::description::{Client, Description, FORMAT, Generations, Host, check_setting, parse_hosts};
+use super::directory::{Directory, ca_stem};
+use super::files::{Kind, malformed, read, read_certificates};
+use super::leaves::{LOCAL_NAMES, retired};
+use super::{installer, settings};
+use crate::Failure;
+
+/// One copy, as a cluster with only that host.
+fn describe(copy: &Path, days: u64) -> Result<Description, Failure> {
+    let path = copy.join("etcd.conf");
+    let file = read(&path)?;
+    let optional = |name: &str| {
+        let value = settings::value(&file, name).unwrap_or_default();
+        check_setting(&format!("ETCD_{name}"), &value).map_err(|failure| malformed(&path, failure))?;
+        Ok::<_, Failure>(value)
+    };
+    let address = |name: &str| {
+        let urls = optional(name)?;
+        let first = urls
+            .split(',')
+            .next()
+            .and_then(|url| url.strip_prefix("https://"))
+            .and_then(split_host_port);
+        let parsed = first.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        parsed.ok_or_else(|| malformed(&path, format!("ETCD_{name} has no https URL with a port")))
+    };
+    let (own, peer_port) = address("INITIAL_ADVERTISE_PEER_URLS")?;
+    let host = parse_hosts(&[format!("{}={own}", optional("NAME")?)])
+        .map_err(|failure| malformed(&path, failure))?
+        .remove(0);
+    let further = |file: &str| {
+        let mut names = installer::names(&read_certificates(&copy.join(file))?[0]);
+        names.retain(|name| *name != host.address && !LOCAL_NAMES.contains(&&**name));
+        Ok::<_, Failure>(names)
+    };
+    let (sans, mut shared) = (further("peer.pem")?, further("server.pem")?);
+    shared.retain(|name| !sans.contains(name));
+    Ok(Description {
+        format: FORMAT,
+        token: optional("INITIAL_CLUSTER_TOKEN")?,
+        days,
+        client_port: address("ADVERTISE_CLIENT_URLS")?.1,
+        peer_port,
+        backup_to: optional("BACKUP_TO")?,
+        sans: shared,
+        hosts: vec![Host {
+            sans,
+            zone: optional("ZONE")?,
+            joins: true,
+            ..host
+        }],
+        clients: vec![Client::admin()],
+        client_ca: Generations::FIRST,
+        peer_ca: Generations::FIRST,
+    })
+}
+
+/// The CAs that any of the hosts trusts, in PEM.
+fn trusted(copies: &[PathBuf], role: Role) -> Result<String, Failure> {
+    let mut all = Vec::new();
+    for path in copies.iter().map(|copy| copy.join(role.bundle())) {
+        let cas = authority::read_certificates(&read(&path)?).map_err(|reason| malformed(&path, reason))?;
+        let mut cas: Vec<String> = cas.iter().map(|(_, der)| authority::to_pem(der)).collect();
+        if !all.is_empty() && !cas.iter().any(|ca| all.contains(ca)) {
+            return Err(malformed(
+                &path,
+                "it shares no CA with the hosts before it; leave out an outdated or foreign host",
+            ));
+        }
+        cas.retain(|ca| !all.contains(ca));
+        all.extend(cas);
+    }
+    Ok(all.concat())
+}
+
+/// Nothing is written before [`Directory::write`].
+pub fn rebuild(path: &Path, copies: &[PathBuf], days: u64) -> Result<Directory, Failure> {
+    let (first, others) = copies
+        .split_first()
+        .ok_or_else(|| Failure::arguments("name a copy of each host's /etc/etcd"))?;
+    let mut cluster = describe(first, days)?;
+    for copy in others {
+        let mut other = describe(copy, days)?;
+        if (other.client_port, other.peer_port) != (cluster.client_port, cluster.peer_port) {
+            return Err(malformed(copy, format!("this host has other ports than {}", first.display())));
+        }
+        cluster.add_host(other.hosts.remove(0))?;
+        other.sans.retain(|name| !cluster.sans.contains(name));
+        cluster.sans.extend(other.sans);
+    }
+    let mut directory = Directory::create(path, cluster.clone())?;
+    directory.description.token = cluster.token;
+    for (host, copy) in cluster.hosts.iter().zip(copies) {
+        for file in installer::FILES.into_iter().chain(["etcd.conf"]) {
+            let place = if file.ends_with("ca.pem") {
+                retired(1) + "/"
+            } else {
+                String::new()
+            };
+            directory.add(&format!("{place}hosts/{}/{file}", host.name), read(&copy.join(file))?, Kind::Secret);
+        }
+    }
+    for role in Role::BOTH {
+        directory.add(&format!("{}.pem", ca_stem(role, 1)), trusted(copies, role)?, Kind::Public);
+    }
+    Ok(directory)
+}
