@@ -37,7 +37,7 @@ def copy_snapshot(store, pod):
 def password(lab, cache, references):
     images = {
         "docker.io/library/busybox:1.37": [Path("/usr/bin", it) for it in ("sleep", "dd", "cat")],
-        "localhost/bitnami:1": [references / "etcd-3.6/bin" / it for it in ("etcd", "etcdctl", "etcdutl")],
+        "localhost/bitnami:1": [references / it for it in ("etcd-3.6/bin/etcd", "etcd-3.7/bin/etcdctl", "etcd-3.7/bin/etcdutl")],
     }
     first = make_cluster(lab, cache, images)
     run("cp", "-R", HERE / "bitnami", first.path("/root"))

@@ -9,7 +9,8 @@ from kubernetes import Client, Cluster, Page
 from lab import run, say, until
 
 SUDO = '#!/bin/sh\nexec "$@"\n'
-VOLUME = "/root/volume /var/lib/etcd none bind,nofail"
+# The lab has no generator for /etc/fstab.
+VOLUME = "[Mount]\nWhat=/root/volume\nWhere=/var/lib/etcd\nOptions=bind\n"
 
 
 class Operator:
@@ -80,7 +81,7 @@ def deploy(lab, references, install):
     hosts = [lab.add_host() for _ in range(3)]
     for host in hosts:
         (host.bin / "sudo").write_text(SUDO)
-        host.run(f"mkdir -p /root/volume/lost+found /var/lib/etcd; echo '{VOLUME}' >/etc/fstab; mount /var/lib/etcd")
+        host.run("mkdir -p /root/volume/lost+found; cat >/etc/systemd/system/var-lib-etcd.mount; systemctl start var-lib-etcd.mount", stdin=VOLUME)
         host.run(f"chmod +x /usr/local/bin/sudo; ln -s /lab/release/* .; {install}")
     operator, etcdctl = Operator(lab, hosts), references / "etcd-3.7/bin/etcdctl"
     init, distribute, check = Page("deploy.md").blocks["Create the cluster"]
@@ -135,7 +136,7 @@ def deploy(lab, references, install):
 
 def second_day(operator, hosts, etcdctl, await_health):
     members, certificates = (Page(f"../operating/{name}.md").blocks for name in ("members", "certificates"))
-    hosts[0].run("systemctl stop etcd; umount /var/lib/etcd; systemctl start etcd; mountpoint /var/lib/etcd")
+    hosts[0].run("systemctl stop etcd; umount /var/lib/etcd; timeout 60 systemctl start etcd; mountpoint /var/lib/etcd")
     await_health()
     say("the service has mounted its volume first")
 

@@ -16,7 +16,7 @@ async fn with_a_key(dir: &std::path::Path) -> Cluster {
 
 fn erase(cluster: &mut Cluster, index: usize) {
     cluster.kill(index);
-    std::fs::remove_dir_all(&cluster.specs[index].data_dir).unwrap();
+    std::fs::remove_dir_all(&cluster.specs[index].data).unwrap();
     std::fs::write(&cluster.specs[index].log, "").unwrap();
 }
 
