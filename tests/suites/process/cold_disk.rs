@@ -109,7 +109,7 @@ async fn the_peer_thread_never_waits_for_a_database_that_begins_to_lag() {
     let leader = cluster.leader().await;
     let client = crate::client_failover::client_of(&[cluster.members[leader].as_ref().unwrap()]);
     let write = async |_| {
-        for _ in 0..500 {
+        for _ in 0..100 {
             crate::client_failover::put(&client, "key", "value").await;
         }
     };

@@ -24,6 +24,16 @@ impl ColdPools {
             long: Pool::start("disk-long", LONG_READ_THREADS, true),
         }
     }
+
+    /// The same request would succeed with a warm cache, so a full queue delays it instead of rejecting it.
+    async fn run_short<T: Send + 'static>(
+        &self,
+        client: Client,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        self.short.room_for(client).await;
+        self.short.run(client, read).await
+    }
 }
 
 impl Node {
@@ -33,7 +43,7 @@ impl Node {
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        self.cold_pools.short.run(client, read).await
+        self.cold_pools.run_short(client, read).await
     }
 
     /// Runs a short read on this thread, unless it needs the disk.
@@ -58,5 +68,24 @@ impl Node {
             Ok(result) => Ok(result),
             Err(read) => self.cold_pools.long.run(client, read).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, OnceLock};
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_short_reads_waits_for_a_slow_disk() {
+        let (pools, disk) = (ColdPools::start(), Arc::new(OnceLock::new()));
+        let read = |disk: Arc<OnceLock<()>>| Box::pin(pools.run_short(Client::Connection(1), move || *disk.wait()));
+        let mut reads: Vec<_> = std::iter::repeat_n(disk.clone(), 8000).map(read).collect();
+        assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
+        disk.set(()).unwrap();
+        assert!(futures_util::future::try_join_all(reads).await.is_ok());
     }
 }

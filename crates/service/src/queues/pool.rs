@@ -6,6 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::{Error, Status};
 use parking_lot::{Condvar, Mutex};
@@ -17,6 +18,7 @@ pub use crate::deprecated::threads_pool::*;
 
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
 pub const MAX_QUEUED_PER_CLIENT: usize = 4096;
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The nice value (0 to 19) of low-priority pools, so that a burst of large reads does not delay puts. A higher value
 /// would starve those reads on a busy host.
@@ -145,6 +147,15 @@ impl Pool {
         self.shared.queue.lock().continuations.push_back(Box::new(work));
         self.shared.wake.notify_one();
         done.await.map_err(|_| Error::Stopped.into())
+    }
+
+    /// Waits until [`Pool::run`] would accept a task of this client.
+    pub(crate) async fn room_for(&self, client: Client) {
+        let queued = || self.shared.queue.lock().waiting.get(&client).map_or(0, VecDeque::len);
+        // Other threads can add a few tasks before this caller does.
+        while queued() >= MAX_QUEUED_PER_CLIENT / 2 {
+            tokio::time::sleep(ROOM_POLL_INTERVAL).await;
+        }
     }
 
     /// Runs `work` in the client's turn. Dropping the future before then skips it.

@@ -188,6 +188,7 @@ impl Outputs {
     /// Blocks while too much applied data is not yet written to the database file. Committed Raft entries then queue up
     /// for the applier, and new writes are rejected once that backlog exceeds its limit.
     fn wait_for_committer(&self) {
+        debug_assert_eq!(std::thread::current().name(), Some("apply"), "no other thread may wait here");
         while self.node.must_commit_before_applying() {
             let (done, committed) = oneshot::channel();
             if self.commit.send(CommitCommand::Commit(done)).is_err() || committed.blocking_recv().is_err() {
