@@ -375,3 +375,39 @@ impl Drop for StreamBody {
         unsent.for_each(|message| self.shared.report_unsent(self.peer, message));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accepts(idle_timeout: Duration, task: Option<Waker>) -> bool {
+        let (kind, now) = (StreamKind::Message, Instant::now());
+        let queue = SendQueue {
+            queued: VecDeque::new(),
+            closed: false,
+            task,
+            direct_writer: None,
+            chunk: BytesMut::new(),
+            last_flush: now,
+            last_chunk: now,
+            idle_timeout,
+        };
+        let writer = StreamWriter::new(kind);
+        *writer.attached.lock() = Some(Arc::new(Connection {
+            accepts_notes: false,
+            queue: Mutex::new(queue),
+            encoder: Mutex::new(Encoder {
+                kind,
+                msgapp: MsgAppEncoder::default(),
+            }),
+        }));
+        writer.try_enqueue(Message::default()).is_ok()
+    }
+
+    #[test]
+    fn a_stream_expires_only_while_its_task_is_idle() {
+        assert!(accepts(Duration::MAX, Some(Waker::noop().clone())));
+        assert!(!accepts(Duration::ZERO, Some(Waker::noop().clone())));
+        assert!(accepts(Duration::ZERO, None));
+    }
+}

@@ -1,12 +1,10 @@
-//! A member fails while a follower has a write in flight.
+//! A leader fails while a follower has a write in flight.
 
 use api::pb::etcdserverpb as pb;
 
 use testkit::cluster::{Cluster, PUT, RANGE};
 use testkit::requests::http;
 use testkit::wait::{ensure, until, wait_for_log};
-
-use crate::client_failover::{client_of, put};
 
 /// Long enough that the frozen leader is killed before a follower's election timer fires.
 const LONG_ELECTION_TIMEOUT: (&str, &str) = ("election-timeout", "3000");
@@ -75,24 +73,4 @@ async fn a_lost_write_times_out_without_fast_failover() {
     let (follower, result) = put_through_failover(&mut cluster).await;
     assert!(result.unwrap_err().contains("request timed out"));
     assert_eq!(cluster.get(follower, "key", false).await, None);
-}
-
-#[tokio::test]
-#[ignore = "long"]
-async fn a_thawed_follower_forwards_no_write_on_a_stream_that_has_timed_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_with(dir.path(), None, &[LONG_ELECTION_TIMEOUT]);
-    let leader = cluster.leader().await;
-    let follower = (leader + 1) % 3;
-    let client = client_of(&[cluster.members[follower].as_ref().unwrap()]);
-    put(&client, "ready", "").await;
-    let is_timeout =
-        |line: &str| line.contains(r#""stream-reader-type":"stream Message""#) && line.contains("timed out");
-    let log = || std::fs::read_to_string(&cluster.specs[leader].log).unwrap();
-    cluster.freeze(follower);
-    let thaw = async {
-        until(async || ensure(log().lines().any(is_timeout), "the stream is open"), log).await;
-        cluster.thaw(follower);
-    };
-    tokio::join!(put(&client, "key", ""), thaw);
 }
