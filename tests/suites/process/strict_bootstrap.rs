@@ -4,7 +4,7 @@ use api::pb::etcdserverpb as pb;
 use testkit::cluster::Cluster;
 use testkit::wait::until;
 
-use crate::auto_join::{wait_for_line, wait_for_voters};
+use crate::auto_join::{configured, wait_for_line, wait_for_voters};
 use crate::client_failover::client_of;
 
 async fn with_a_key(dir: &std::path::Path) -> Cluster {
@@ -56,4 +56,24 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
     };
     until(async || client.member_add(&request).await, || cluster.log(0)).await;
     assert_eq!(cluster.get(2, "key", true).await.unwrap(), "value");
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn an_added_voter_starts_if_the_quorum_needs_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())];
+    let mut cluster = configured(dir.path(), &[3, 3, 3, 4], &flags);
+    (0..3).for_each(|index| cluster.restart(index));
+    wait_for_voters(&cluster, 3, 0).await;
+    let client = client_of(&[cluster.members[0].as_ref().unwrap()]);
+    let request = pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", cluster.specs[3].peer_port)],
+        is_learner: false,
+    };
+    until(async || client.member_add(&request).await, || cluster.log(0)).await;
+    cluster.put(1, "key", "value").await;
+    cluster.kill(2);
+    cluster.restart(3);
+    assert_eq!(cluster.get(3, "key", false).await.unwrap(), "value");
 }

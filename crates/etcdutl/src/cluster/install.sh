@@ -4,7 +4,7 @@
 # The first run also installs the settings, and starts the member. A later run replaces the certificates, and restarts nothing.
 #
 #   --no-start       At the first run, do not start the member.
-#   --data-dir=DIR   At the first run, use DIR and any data in it, as after a restore or on a volume that has survived.
+#   --data-dir=DIR   At the first run, start on the data in DIR, as after a restore or on a volume that has survived.
 #   --new-address    At a later run, also install the URLs that etcdutl cluster move-host has changed.
 #   --force          Skip the checks of the certificates.
 set -efu
@@ -187,11 +187,12 @@ check_unused() {
   for file in $files; do
     [ ! -e "/etc/etcd/$file" ] || is_same "$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
   done
-  [ -z "$chosen_data" ] || return 0
+  [ -z "$chosen_data" ] || [ ! -d "$data/member/snap" ] || return 0
   # After a restore, the current data is not in the directory of etcd.conf.
   found=$(find "$data/" /var/lib/etcd/ -maxdepth 3 -path '*/member/snap' 2>/dev/null | sed 's|/*member/snap$||' | sort -u | tr '\n' ' ')
   [ -z "$found" ] ||
-    fail "this host holds a member's data in: ${found% }. To start $name on its current data, add --data-dir=DIR. If all of it is obsolete, move it out of /var/lib/etcd, or name a new directory."
+    fail "this host holds a member's data in: ${found% }. To start $name on its current data, add --data-dir=DIR. If all of it is obsolete, move it out of /var/lib/etcd."
+  [ -z "$chosen_data" ] || fail "$data holds no member's data. For a member without data, set ETCD_DATA_DIR in $PWD/etcd.conf instead."
 }
 
 set_up() {
@@ -233,7 +234,7 @@ set_up() {
     journalctl --unit=etcd --lines=5 --no-pager >&2 || true
     fail "$name is installed, but does not stay up on $data. Read journalctl -u etcd, correct $settings, and run: systemctl restart etcd"
   fi
-  echo "Started $name. A new cluster forms once all members run. Its log: journalctl -u etcd"
+  echo "Started $name. It is ready once it reaches the other members. Its log: journalctl -u etcd"
 }
 
 starts=yes is_forced=no is_moving=no chosen_data=

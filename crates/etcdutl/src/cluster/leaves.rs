@@ -137,7 +137,10 @@ impl Directory {
             &file(generations.signing, "-key.pem"),
             format!("is missing, so {}.pem cannot be issued", leaf.stem),
         );
-        Err(missing.advise("Put that key back, or replace the CA with etcdutl cluster rotate-ca"))
+        let step = if generations.is_rotating() { "switch" } else { "trust" };
+        Err(missing.advise(format!(
+            "Put that key back, or replace the CA: the next step is etcdutl cluster rotate-ca {step}"
+        )))
     }
 
     /// Files that are already there come from an interrupted attempt, and are the ones that were in use.

@@ -167,11 +167,29 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
     })
 }
 
+/// Whether an operator has added this process as a voter, and the members that respond need exactly its vote. They
+/// cannot confirm the membership then, and etcd starts without that.
+fn completes_quorum(config: &Config, cluster: &ExistingCluster, answers: &Answers) -> bool {
+    let mut voters = cluster.members.iter().filter(|member| !member.is_learner);
+    let mut responding = 0;
+    for (name, answer) in &answers.by_name {
+        match answer {
+            Answer::Member(reported) if reported.awaits(&config.peer_urls) => {
+                responding += usize::from(voters.clone().any(|voter| voter.name == *name));
+            }
+            Answer::Member(_) | Answer::Current(_) => return false,
+            Answer::Silent | Answer::Empty => {}
+        }
+    }
+    responding == voters.clone().count() / 2 && voters.any(|voter| identity::is_at_own_url(config, voter))
+}
+
 /// The reason to wait if only an operator can admit this process.
 fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
     if cluster.awaits(&config.peer_urls) {
-        "its cluster lists it as a new member, but has no quorum to confirm that".to_owned()
+        "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, if you are \
+         certain that this one has never run, start it once with --strict-bootstrap=false".to_owned()
     } else if cluster.members.iter().any(|member| member.name == *name) {
         format!(
             "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run: etcdctl \
@@ -284,7 +302,12 @@ impl Lifecycle {
             Some(_) => Data::Unusable { since_last_repair },
             None => Data::None,
         };
-        let step = next_step(&join.config, data, &answers.by_name);
+        let step = match next_step(&join.config, data, &answers.by_name) {
+            Step::Ask(cluster) if !join.config.auto_join && completes_quorum(&join.config, &cluster, &answers) => {
+                Step::Start(cluster)
+            }
+            step => step,
+        };
         let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
             Step::Wait(reason) => {
@@ -292,7 +315,7 @@ impl Lifecycle {
                 self.wait_to_join(join, reasons.join(". Also, "), POLL_INTERVAL)
             }
             Step::Ask(cluster) if !self.config.auto_join => {
-                let lost = if is_current {
+                let lost = if is_current || cluster.awaits(&self.config.peer_urls) {
                     None
                 } else {
                     lost_quorum(&self.config.name, &cluster, &answers)
