@@ -86,7 +86,7 @@ impl<'d, 'e> Headline<'d, 'e> {
             None => format!(" Too few members work ({voters})."),
             Some(0) if self.working().count() > self.cluster.quorum() => {
                 format!(
-                    " The cluster may not survive a further failure ({voters}), because not all links have proved to work."
+                    " The cluster may not survive a further failure ({voters}): a link between them is in doubt."
                 )
             }
             Some(0) => format!(" The cluster survives no further failure ({voters})."),

@@ -56,7 +56,8 @@ fn receives(cluster: &Cluster<'_>, member: &Member<'_>, other: &Member<'_>) -> b
     let Some((_, bytes)) = WITHOUT_READ_TIMEOUT.iter().find(|(minor, _)| version.starts_with(minor)) else {
         return true;
     };
-    // etcd counts all link heartbeats under the ID 0, so a lack of any puts every link in doubt. A peer has two streams.
+    // etcd counts all link heartbeats under the ID 0, so a lack of any puts every link in doubt. A peer has two
+    // streams.
     let peers = cluster
         .all()
         .filter(|peer| peer.id != member.id && peer.state != State::Down && is_active(peer));

@@ -79,12 +79,24 @@ async function zoom() {
   await reset.waitFor({ state: "hidden" });
 }
 
+// This cluster has no TLS, so the test adds a certificate to the console's response.
+async function certificates() {
+  await page.route((url) => url.pathname.endsWith("/cluster"), async (route) => {
+    const json = await (await route.fetch()).json();
+    json.certificates.push({ member: "etcd-0", flag: "cert-file", expirySeconds: 1_900_000_000, issuer: MARKUP });
+    await route.fulfill({ json });
+  });
+  for (const text of ["2030-03-17", MARKUP]) await page.locator(".card", { hasText: "Certificates" }).getByText(text).waitFor();
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 async function membersAndEvents() {
   const { header } = await cluster.call("maintenance/status", {});
   await page.getByText(`Cluster ${BigInt(header.cluster_id).toString(16)}`).waitFor();
   await page.keyboard.press("7");
   await page.locator(".card", { hasText: "Links" }).getByText(/ ms$/).nth(5).waitFor();
   await screenshot("members");
+  await certificates();
   await page.getByRole("link", { name: "etcd-1" }).press("Enter");
   await sees(cluster.endpoints[1]);
   for (const label of ["Uptime", "CPU", "Memory", "Data disk", "Descriptors"]) {

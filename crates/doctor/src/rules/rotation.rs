@@ -40,7 +40,7 @@ pub(super) fn unequal_cas(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     if differences.is_empty() {
         return Vec::new();
     }
-    let advice = "A host has probably missed a step of a CA rotation. Install the current files on every host before you \
-                  take the next step.";
+    let advice = "A host has probably missed a step of a CA rotation. Install the current files on every host before \
+                  you take the next step.";
     vec![finding("cas-differ", Severity::Warning, None, &differences.join(" "), advice)]
 }

@@ -111,8 +111,8 @@ pub(super) fn promoted(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         };
         let evidence = format!("{sign} It counts towards the quorum, so its failure can stop the cluster.");
         let advice = format!(
-            "Keep it running. If it leads, move leadership away. Then run `etcdctl member remove {}`. Do not repeat the \
-             trial if a program promotes learners here, as k3s and RKE2 do.",
+            "Keep it running. If it leads, move leadership away. Then run `etcdctl member remove {}`. Do not repeat \
+             the trial if a program promotes learners here, as k3s and RKE2 do.",
             voter.id
         );
         Some(finding("shadow-promoted", Severity::Warning, Some(voter), &evidence, &advice))

@@ -43,8 +43,8 @@ const OTHER_CHART: &str = "members of another chart run under these names, and t
 const LOSES_LOGIN: &str = "authentication would stay on, and this change gives root neither a certificate nor a \
     password. To turn it off, run etcdctl auth disable in a member's pod, and try again";
 const CHANGES_PEERS: &str = "the peers' certificate would come from another source, and restarted members could not \
-    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps the claims, \
-    and try again. If the CA stays the same, set safety.force=true";
+    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps the \
+    claims, and try again. If the CA stays the same, set safety.force=true";
 const LOSES_DATA: &str = "this change restarts the only member, which has no volume. To lose its data, set \
     safety.force=true";
 const RESTART_ADVICE: &str = "No pod was restarted. Repair the members that are down, and try again.";
@@ -157,8 +157,8 @@ async fn run(mut context: Context) -> Result<(), Exit> {
     if !steps.remove.is_empty() {
         let removal = remove(settings.clone(), &steps.remove, target.peer_urls.len()).await;
         removal.map_err(|exit| {
-            let advice = "No pod was stopped. Repair the members that remain, and try again. If the cluster never had a \
-                quorum, delete its StatefulSet, and set safety.force=true once";
+            let advice = "No pod was stopped. Repair the members that remain, and try again. If the cluster never had \
+                a quorum, delete its StatefulSet, and set safety.force=true once";
             Exit::new(ERROR, format!("cannot scale down: {}. {advice}", exit.message))
         })?;
     }
@@ -178,8 +178,8 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
         let url = &running.peer_urls[0];
         return Err(format!(
             "the members' host names would change, and they would not find each other. Keep clusterDomain and \
-             service.headlessSuffix as in {url}. If those were wrong, and the cluster never had a quorum, uninstall the \
-             release, and install it again"
+             service.headlessSuffix as in {url}. If those were wrong, and the cluster never had a quorum, uninstall \
+             the release, and install it again"
         ));
     }
     if !target.claim_name.is_empty() && running.claim_name != target.claim_name {

@@ -206,12 +206,12 @@ impl Examination<'_> {
         probe.scrapes.extend(scrape);
         probe.space.extend(space);
         if probe.member_id().is_some() {
-            // A slow first scrape must not leave the two without a difference.
+            // A slow first scrape must not leave the two less than a link heartbeat apart.
             let scraped = probe
                 .scrapes
                 .first()
                 .map_or(Duration::ZERO, |scrape| Duration::from_millis(scrape.at_ms));
-            tokio::time::sleep_until((self.started + window.max(scraped + window / 2)).into()).await;
+            tokio::time::sleep_until((self.started + window.max(scraped + window * 9 / 10)).into()).await;
             let end = async {
                 if !window.is_zero() {
                     let space = async { if self.is_grpc_silent() { None } else { self.space().await } };

@@ -83,3 +83,18 @@ fn line(cells: &[String]) -> String {
     let (name, numbers) = cells.split_last().expect("a row has a name");
     format!("{} {name}\n", numbers.iter().map(|cell| format!("{cell:>8} ")).collect::<String>())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::usage::Row;
+    use super::*;
+
+    #[test]
+    fn a_row_without_a_figure_is_left_out() {
+        let query = Query { by: "prefix", prefix: Default::default(), interval: Duration::ZERO };
+        let mut usage = Usage::default();
+        usage.rows.extend([Row::default(), Row::default()]);
+        usage.rows[1].reads_per_second = 1.0;
+        assert_eq!(cells(&query, &usage, false).1.len(), 1);
+    }
+}

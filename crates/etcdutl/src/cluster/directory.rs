@@ -16,6 +16,8 @@ use super::{installer, settings};
 use crate::Failure;
 
 const DESCRIPTION: &str = "cluster.json";
+const JOIN_ONLY: &str = "from now on, these files only join the existing cluster. If it has never started, run etcdutl \
+    cluster init again, and install its hosts first";
 
 /// A certificate in the directory.
 pub struct Expiry {
@@ -95,6 +97,12 @@ impl Directory {
 
     pub(super) fn add(&mut self, name: &str, content: impl Into<Vec<u8>>, kind: Kind) {
         self.pending.push(Pending::new(self.path.join(name), content, kind));
+    }
+
+    pub(super) fn warn_once(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
     }
 
     /// What a file will hold once the pending ones are written.
@@ -222,7 +230,8 @@ impl Directory {
             .collect()
     }
 
-    /// Gives these variables in the chosen hosts' `etcd.conf` their generated values. The operator's other changes stay.
+    /// Gives these variables in the chosen hosts' `etcd.conf` their generated values. The operator's other changes
+    /// stay.
     pub fn update_settings(&mut self, is_chosen: impl Fn(&Host) -> bool, names: &[&str]) -> Result<(), Failure> {
         for host in self.description.hosts.clone().iter().filter(|host| is_chosen(host)) {
             let file = format!("hosts/{}/etcd.conf", host.name);
@@ -249,6 +258,7 @@ impl Directory {
             && settings::value(&present, "INITIAL_CLUSTER_STATE").as_deref() != Some("existing")
         {
             names.extend(["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"]);
+            self.warn_once(JOIN_ONLY.to_owned());
         }
         self.update_settings(|other| other == host, &names)
     }

@@ -188,8 +188,10 @@ check_unused() {
     [ ! -e "/etc/etcd/$file" ] || is_same "$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
   done
   [ -z "$chosen_data" ] || [ ! -d "$data/member/snap" ] || return 0
-  # After a restore, the current data is not in the directory of etcd.conf.
-  found=$(find "$data/" /var/lib/etcd/ -maxdepth 3 -path '*/member/snap' 2>/dev/null | sed 's|/*member/snap$||' | sort -u | tr '\n' ' ')
+  # After a restore, the data is not in the directory of etcd.conf, and new settings could form an empty cluster beside it.
+  beside=/var/lib/etcd
+  [ -e "$data/member" ] || [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || beside=$data
+  found=$(find "$data/" "$beside/" -maxdepth 3 -path '*/member/snap' 2>/dev/null | sed 's|/*member/snap$||' | sort -u | tr '\n' ' ')
   [ -z "$found" ] ||
     fail "this host holds a member's data in: ${found% }. To start $name on its current data, add --data-dir=DIR. If all of it is obsolete, move it out of /var/lib/etcd."
   [ -z "$chosen_data" ] || fail "$data holds no member's data. For a member without data, set ETCD_DATA_DIR in $PWD/etcd.conf instead."

@@ -173,10 +173,9 @@ impl Directory {
             self.warnings
                 .push(format!("the CA's name constraints keep localhost out of {}.pem", leaf.stem));
         }
-        let time = backup::Moment { seconds: ca.expiry }.rfc3339();
-        let warning = format!("the {role} CA expires at {time}, and its certificates with it");
-        if ca.expiry < authority::days_from_now(days) - 86_400 && !self.warnings.contains(&warning) {
-            self.warnings.push(warning);
+        if ca.expiry < authority::days_from_now(days) - 86_400 {
+            let time = backup::Moment { seconds: ca.expiry }.rfc3339();
+            self.warn_once(format!("the {role} CA expires at {time}, and its certificates with it"));
         }
         issued.map_err(|reason| Failure::new(format!("the {role} CA cannot sign {}.pem: {reason}", leaf.stem)))
     }

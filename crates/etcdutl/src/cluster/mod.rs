@@ -6,8 +6,8 @@
 //!   files from it, so a command that was interrupted can be repeated. Only `init` and `rebuild` need an empty
 //!   directory again.
 //! - Every file is computed and verified before the first is written, so bad input writes nothing.
-//! - No key that was in use is deleted, and no CA key is copied to a host or a client. A renewal keeps the key. A new CA
-//!   certifies only new keys, and the old ones move to `retired`.
+//! - No key that was in use is deleted, and no CA key is copied to a host or a client. A renewal keeps the key. A new
+//!   CA certifies only new keys, and the old ones move to `retired`.
 //! - The files form a cluster only while all hosts are empty, and never once a host has been added or removed.
 
 mod authority;

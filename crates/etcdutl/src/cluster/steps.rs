@@ -118,7 +118,8 @@ pub fn after_cutover(directory: &Directory) -> String {
     format!(
         "All CAs and keys are new. Clients fail until you have taken these steps.\n{}\
          Restart every member, to close the connections with old keys:\n{}\
-         Check the cluster, and look for members and users that you do not know:\n{}     etcdctl doctor\n     etcdctl user list\n\
+         Check the cluster, and look for members and users that you do not know:\n{}     \
+         etcdctl doctor\n     etcdctl user list\n\
          Each of these commands presents an old key, and must fail with a TLS error:\n{proofs}\
          Also replace any credentials in etcd.conf and in the backup's URL.\n",
         distribute(directory, |_| true, true),

@@ -159,7 +159,7 @@ After a leak, cutover replaces both CAs and all keys at once. Clients fail until
                 PEER_CA_KEY,
             ],
             run: Some(run_rotate_ca),
-            ..Command::new("rotate-ca <trust|switch|finish|cutover>", "Replaces the CAs without downtime, in three steps")
+            ..Command::new("rotate-ca <trust|switch|finish|cutover>", "Replaces the CAs, in three steps or at once")
         },
     ],
     ..Command::new("cluster <subcommand>", "Prepares a cluster's certificates and settings")
@@ -187,8 +187,8 @@ fn warn(warning: &str) {
 fn warn_of_absent_clients(directory: &Directory) {
     for name in directory.absent_clients() {
         warn(&format!(
-            "the client {name} has no certificate here, and gets new files at each renewal. If it is retired, run etcdutl \
-             cluster remove-client {name}"
+            "the client {name} has no certificate here, and gets new files at each renewal. If it is retired, run \
+             etcdutl cluster remove-client {name}"
         ));
     }
 }
@@ -325,7 +325,7 @@ fn run_remove_host(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     }
     // The others must form no cluster: the removed host may have the only data, and they would no longer ask it.
     hosts.iter_mut().for_each(|host| host.joins = true);
-    directory.update_settings(|_| true, &["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"])?;
+    directory.update_settings(|_| true, &["INITIAL_CLUSTER"])?;
     write(&mut directory, |_| false)?;
     Ok(format!(
         "{name} is no longer listed, and you can delete {}. This does not change the running cluster: use etcdctl member \
@@ -363,7 +363,7 @@ fn run_rebuild(arguments: &[OsString], flags: &Values) -> Result<String, Failure
     Role::BOTH
         .into_iter()
         .try_for_each(|role| directory.begin_rotation(role, &existing))?;
-    directory.update_settings(|_| true, &["INITIAL_CLUSTER"])?;
+    directory.update_settings(|_| true, &["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"])?;
     warn_of_count(&mut directory);
     write(&mut directory, |_| false)?;
     Ok(steps::after_rebuild(&directory))
@@ -382,8 +382,8 @@ fn run_remove_client(arguments: &[OsString], flags: &Values) -> Result<String, F
     clients.retain(|client| client.name != name);
     write(&mut directory, |_| false)?;
     Ok(format!(
-        "{name} is no longer listed, and you can delete {}. Its certificate stays valid until it expires, or the client CA \
-         is rotated. With authentication on, also delete its user.\n",
+        "{name} is no longer listed, and you can delete {}. Its certificate stays valid until it expires, or the \
+         client CA is rotated. With authentication on, also delete its user.\n",
         files.display()
     ))
 }
