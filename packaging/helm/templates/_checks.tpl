@@ -128,6 +128,9 @@ kubectl --namespace {{ .Release.Namespace }} delete statefulset {{ .Facts.fullna
 {{- if and .Facts.pods (or $restores .Facts.config) }}
 {{- fail (printf "pods of the earlier cluster %s still exist, and could serve clients beside the new one. Delete their StatefulSet, and wait until they are gone" .Facts.fullname) }}
 {{- end }}
+{{- if and $restores (eq (get .Facts.config "rbac") "true") (not (or .Facts.byCertificate .Facts.passwordSecret .Values.safety.force)) }}
+{{- fail "the earlier cluster had authentication on, and these values give root neither a certificate nor a password. Keep your values of rbac and tls. If the restored data has it off, set safety.force=true" }}
+{{- end }}
 {{- /* When the first claim of each claimName was created. */}}
 {{- $created := dict }}
 {{- $beyond := list }}

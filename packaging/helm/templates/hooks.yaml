@@ -72,6 +72,7 @@ spec:
             - --running=/running
             - --initial-cluster={{ include "quorate.initialCluster" (list . .Values.replicas) }}
             - --template={{ $template }}
+            - --service=http://{{ .Facts.fullname }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.service.port }}
             - --peers={{ .Facts.peers }}
             - --ephemeral={{ not .Values.storage.enabled }}
             - --no-login={{ not (or .Facts.byCertificate .Facts.passwordSecret) }}

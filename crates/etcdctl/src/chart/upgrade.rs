@@ -41,7 +41,8 @@ const OTHER_CHART: &str = "members of another chart run under these names, and t
     Services. See \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, set \
     safety.force=true once";
 const LOSES_LOGIN: &str = "authentication would stay on, and this change gives root neither a certificate nor a \
-    password. To turn it off, run etcdctl auth disable in a member's pod, and try again";
+    password. To turn it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this \
+    job cannot reach the members: set safety.force=true";
 const CHANGES_PEERS: &str = "the peers' certificate would come from another source, and restarted members could not \
     reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps the \
     claims, and try again. If the CA stays the same, set safety.force=true";
@@ -85,7 +86,8 @@ pub async fn prepare(context: Context) -> Result<(), Exit> {
     if let Err(exit) = &mut result
         && is_rollback
     {
-        exit.message += PENDING_ROLLBACK;
+        // A rollback takes no values.
+        exit.message = exit.message.replace("set safety.force=true", "add --no-hooks") + PENDING_ROLLBACK;
     }
     result
 }
@@ -108,7 +110,8 @@ async fn run(mut context: Context) -> Result<(), Exit> {
         if flags.given("former") && read_release(flags.text("former"))?.is_some() {
             return Err(Exit::new(ERROR, RENAMES_SUBCHART));
         }
-        if !is_forced && any_listens(&std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_default()).await {
+        let pods = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_default();
+        if !is_forced && (any_listens(&pods).await || any_listens(flags.text("service")).await) {
             return Err(Exit::new(ERROR, OTHER_CHART));
         }
         print_line("There is no cluster yet.");
@@ -207,7 +210,7 @@ async fn any_listens(endpoints: &str) -> bool {
             Ok(Ok(_))
         )
     };
-    join_all(endpoints.split(',').map(listens)).await.contains(&true)
+    join_all(endpoints.split_terminator(',').map(listens)).await.contains(&true)
 }
 
 async fn is_authentication_off(settings: Settings) -> bool {

@@ -28,6 +28,7 @@ pub const CHART: Command<Run> = Command {
                 switch("rollback", "the change is a rollback, which needs other advice"),
                 text("running-cluster", "the pods before the change, which the ConfigMap can lack"),
                 text("running", "mount of the chart's ConfigMap, which the change has not reached"),
+                text("service", "URL of the client Service, which another chart may own"),
                 text("template", "hash of the new pod template; empty means that no restart is checked"),
             ],
             run: Some(chart::PREPARE_UPGRADE),
