@@ -137,10 +137,14 @@ impl Directory {
             &file(generations.signing, "-key.pem"),
             format!("is missing, so {}.pem cannot be issued", leaf.stem),
         );
-        let step = if generations.is_rotating() { "switch" } else { "trust" };
-        Err(missing.advise(format!(
-            "Put that key back, or replace the CA: the next step is etcdutl cluster rotate-ca {step}"
-        )))
+        let next = if !generations.is_rotating() {
+            "rotate-ca trust"
+        } else if file(generations.newest, "-key.pem").exists() {
+            "rotate-ca switch"
+        } else {
+            "rebuild --help"
+        };
+        Err(missing.advise(format!("Put that key back, or replace the CA: the next step is etcdutl cluster {next}")))
     }
 
     /// Files that are already there come from an interrupted attempt, and are the ones that were in use.
