@@ -84,6 +84,7 @@ pub struct Writer {
     meters: Arc<Meters>,
     /// Damage that has left the current response incomplete.
     unreadable: Option<MvccError>,
+    is_response_unused: bool,
 }
 
 impl Writer {
@@ -103,6 +104,7 @@ impl Writer {
             counter: OpCounter::default(),
             meters: Arc::default(),
             unreadable: None,
+            is_response_unused: false,
         };
         writer.unfinished_compaction = restored.unfinished.map(|unfinished| {
             CompactJob::new(&writer.store, writer.core.clone(), unfinished.to, unfinished.previous, false)
@@ -170,11 +172,20 @@ impl Writer {
         self.unreadable.take()
     }
 
+    /// While this is set, responses lack their ranges and previous pairs, and the writer does not read those.
+    #[doc(hidden)]
+    pub fn set_response_unused(&mut self, is_unused: bool) {
+        self.is_response_unused = is_unused;
+    }
+
     /// Runs a read on which only the response depends. Damage does not keep the change from being applied.
     fn read_for_response<T: Default>(
         &mut self,
         read: impl FnOnce(&Reader<'_>) -> Result<T, MvccError>,
     ) -> Result<T, MvccError> {
+        if self.is_response_unused {
+            return Ok(T::default());
+        }
         match self.reader().and_then(|reader| read(&reader)) {
             Err(error) if error.is_damage() => {
                 self.unreadable = Some(error);
@@ -311,7 +322,7 @@ impl Writer {
         let mut ops = txn::branch(request, succeeded);
         let mut responses = Vec::with_capacity(ops.size_hint().1.unwrap_or_default());
         while let Some(op) = ops.next() {
-            if ops.clone().next().is_some() && foresight::key_read_by(op).is_some() {
+            if !self.is_response_unused && ops.clone().next().is_some() && foresight::key_read_by(op).is_some() {
                 self.reader()?.foresee_operations(std::iter::once(op).chain(ops.clone()));
             }
             responses.push(response(match op {

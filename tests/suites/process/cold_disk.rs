@@ -1,9 +1,11 @@
 //! A real member whose database is not in the page cache, and the pace of its compactions.
 
 use std::fs;
+use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
 use http2::client::Client;
+use prost::Message;
 use testkit::cluster::{PUT, RANGE};
 use testkit::member::{Member, MemberSpec};
 use testkit::requests::{call, connect};
@@ -11,6 +13,7 @@ use testkit::wait::wait_for_log;
 use world::{Disk, OpenMode};
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
+const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 const FINISHED: &str = "finished scheduled compaction";
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 10_000;
@@ -41,6 +44,21 @@ fn read_by(member: &Member, names: &[&str]) -> usize {
     threads.flatten().filter_map(read).sum()
 }
 
+/// Writes all keys through `client`, and removes the database of this member from the page cache.
+async fn fill_and_evict(client: &Client, data: &Path) {
+    for number in 0..KEYS {
+        put(client, number).await;
+    }
+    // This call commits the database, and reads none of its values.
+    let request = pb::CompactionRequest {
+        revision: 1,
+        physical: true,
+    };
+    let _: pb::CompactionResponse = call(client, COMPACT, &request).await.unwrap();
+    let database = world::os::OsDisk::default().open(&data.join("member/snap/db"), OpenMode::Read);
+    database.unwrap().evict();
+}
+
 #[tokio::test]
 async fn event_loops_leave_cold_values_to_other_threads() {
     // The temporary directory may have no disk to evict to.
@@ -49,17 +67,7 @@ async fn event_loops_leave_cold_values_to_other_threads() {
     let spec = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]);
     let member = spec.start();
     let client = connect(&member.endpoint).await.unwrap();
-    for number in 0..KEYS {
-        put(&client, number).await;
-    }
-    // This call commits the database, and reads none of its values.
-    let request = pb::CompactionRequest {
-        revision: 1,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = call(&client, COMPACT, &request).await.unwrap();
-    let database = world::os::OsDisk::default().open(&spec.data.join("member/snap/db"), OpenMode::Read);
-    database.unwrap().evict();
+    fill_and_evict(&client, &spec.data).await;
 
     let groups: [&[&str]; 3] = [&["net-", "peers", "raft", "log"], &["disk"], &["apply"]];
     let before = groups.map(|names| read_by(&member, names));
@@ -82,6 +90,58 @@ async fn event_loops_leave_cold_values_to_other_threads() {
         event_loops < quarter && pool > quarter && applier > quarter,
         "{event_loops}, {pool}, {applier}"
     );
+}
+
+fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        key: "0".into(),
+        range_end: "1".into(),
+        prev_kv,
+    }
+}
+
+#[tokio::test]
+async fn the_previous_values_of_a_large_deletion_occupy_no_thread_for_short_reads() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let spec = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]);
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.unwrap();
+    fill_and_evict(&client, &spec.data).await;
+    let (requests, mut responses) = client.stream(client::path::WATCH, &http2::Metadata::new(), None).unwrap();
+    let create = pb::WatchCreateRequest {
+        key: "0".into(),
+        range_end: "1".into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    requests
+        .send(http2::Encoded::message(&pb::WatchRequest { request_union }))
+        .await
+        .unwrap();
+    responses.message().await.unwrap().unwrap();
+
+    let _: pb::DeleteRangeResponse = call(&client, DELETE, &delete_all(false)).await.unwrap();
+    let events = pb::WatchResponse::decode(responses.message().await.unwrap().unwrap())
+        .unwrap()
+        .events;
+    assert_eq!(events.iter().filter(|event| event.prev_kv.is_some()).count(), KEYS);
+    let (both, long) = (read_by(&member, &["disk"]), read_by(&member, &["disk-long"]));
+    assert!(long > KEYS * VALUE_BYTES / 4 && long == both, "{long} of {both}");
+}
+
+#[tokio::test]
+async fn only_the_member_that_responds_reads_the_values_of_a_response() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let cluster = testkit::cluster::Cluster::start_with(dir.path(), None, &[("backend-batch-interval", "1h")]);
+    cluster.put(1, "ready", "").await;
+    fill_and_evict(&cluster.client(1).await.unwrap(), &cluster.specs[1].data).await;
+    let read = || read_by(cluster.members[1].as_ref().unwrap(), &["apply"]);
+    let before = read();
+    let response: pb::DeleteRangeResponse = cluster.call(0, DELETE, &delete_all(true)).await;
+    assert_eq!(response.prev_kvs.len(), KEYS);
+    assert_eq!(cluster.get(1, "0000", false).await, None);
+    assert!(read() - before < KEYS * VALUE_BYTES / 4);
 }
 
 #[tokio::test]

@@ -286,6 +286,8 @@ impl Applier {
     ) -> Result<Execution, ApplyError> {
         // Checked before the request is executed, as in etcd.
         let fits = self.fits_quota(&request);
+        // Only the member at which the caller waits needs to read the response's values from its disk.
+        self.parts.writer.set_response_unused(!self.parts.ids.is_own(id));
         let result = match request {
             Request::Put(put) => self.put(entry, &put)?.map(Response::Put),
             Request::DeleteRange(delete) => self.delete_range(entry, &delete)?.map(Response::DeleteRange),

@@ -170,6 +170,12 @@ impl Queue {
         items.filter_map(list_of).collect()
     }
 
+    /// Whether one of the first `max_items` items needs more previous values than one group of reads fetches.
+    pub fn has_long_lookup(&self, max_items: usize) -> bool {
+        let is_long = |item: &Item| matches!(item, Item::Events(it) if it.prev_kv && it.list.len() > FORESEEN_EVENTS);
+        self.state.lock().items.iter().take(max_items).any(|(item, _)| is_long(item))
+    }
+
     /// Empties the queue, and returns the number of events that it held.
     pub fn drain(&self) -> u64 {
         let items = std::mem::take(&mut self.state.lock().items);

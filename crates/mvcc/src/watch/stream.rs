@@ -88,6 +88,12 @@ impl WatchStream {
         self.queue.lagging.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether the next [`WatchStream::poll`] may read as many values as a list does.
+    #[doc(hidden)]
+    pub fn has_long_read(&self) -> bool {
+        self.is_behind() || self.queue.has_long_lookup(POLL_RESPONSES)
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "does nothing: queued events stay in the stream's bounded queue")]
     pub fn give_back(&self) {}

@@ -221,8 +221,7 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let is_behind = stream.is_behind();
-    let inline = if is_behind {
+    let inline = if stream.is_behind() {
         None
     } else {
         if_cached(|| stream.poll(node.store(), header, ready))
@@ -232,9 +231,11 @@ async fn poll(
         None => {
             // An attempt that meets a cold page keeps the responses before it.
             let polled_so_far = Arc::new(Mutex::new(Vec::new()));
+            // The watchers of one large deletion would otherwise occupy all threads for short reads.
+            let is_long = stream.has_long_read();
             let (store, stream, header, out) = (node.store().clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
-            let polled = match is_behind {
+            let polled = match is_long {
                 true => node.read_long(caller.client(), poll).await?,
                 false => node.read_cold(caller.client(), poll).await?,
             };
