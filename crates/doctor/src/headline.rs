@@ -85,9 +85,7 @@ impl<'d, 'e> Headline<'d, 'e> {
             }
             None => format!(" Too few members work ({voters})."),
             Some(0) if self.working().count() > self.cluster.quorum() => {
-                format!(
-                    " The cluster may not survive a further failure ({voters}): a link between them is in doubt."
-                )
+                format!(" The cluster may not survive a further failure ({voters}): a link between them is in doubt.")
             }
             Some(0) => format!(" The cluster survives no further failure ({voters})."),
             Some(spare) => format!(

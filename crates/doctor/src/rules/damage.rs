@@ -32,7 +32,7 @@ pub(super) fn members_differ(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding
         .map(|(text, members)| format!("{} returned {text}", names(members.iter().copied())))
         .collect();
     let evidence = format!("The members hold different data: {}.", parts.join("; "));
-    let advice = "Save a snapshot of each member with `etcdctl snapshot save --endpoints=URL FILE`. A majority can be wrong, \
+    let advice = "Save a snapshot of each member with `ETCDCTL_ENDPOINTS=URL etcdctl snapshot save FILE`. A majority can be wrong, \
                   so check values against your application or a backup before you replace a member.";
     let is_majority = |members: &&Vec<&Member<'_>>| members.len() >= cluster.quorum();
     let describe = |member| finding("members-differ", Severity::Critical, member, &evidence, advice);

@@ -235,7 +235,7 @@ pub(super) fn mixed_endpoints(cluster: &Cluster<'_>, _: &Findings) -> Vec<Findin
 
 pub(super) fn shared_ids(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
     let advice = "Delete no data: each server may hold acknowledged writes that the others lack. Stop the clients, and \
-                  save each server's data with `etcdctl snapshot save --endpoints=URL FILE`. Then follow the runbook \
+                  save each server's data with `ETCDCTL_ENDPOINTS=URL etcdctl snapshot save FILE`. Then follow the runbook \
                   \"Separate servers share an ID\". A restart with another --initial-cluster does not join them.";
     let describe = |member| {
         let parts: Vec<String> = cluster

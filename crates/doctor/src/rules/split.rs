@@ -68,7 +68,7 @@ pub(super) fn describe(cluster: &Cluster<'_>) -> String {
 pub(super) fn advice(cluster: &Cluster<'_>) -> String {
     let save = |(probe, number): (&Probe, u32)| {
         format!(
-            "`etcdctl snapshot save --endpoints={} cluster{number}.db`",
+            "`ETCDCTL_ENDPOINTS={} etcdctl snapshot save cluster{number}.db`",
             urls_for_shell(&probe.endpoint)
         )
     };
