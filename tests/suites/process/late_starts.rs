@@ -1,11 +1,14 @@
-//! Starts that must work: on a late volume, long after a restore, and as a late initial member.
+//! Starts that must work: on a late volume, long after a restore, and as a late initial member. Also the similar ones
+//! that must not.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use etcdutl::log;
 use etcdutl::restore::restore;
 use testkit::cluster::Cluster;
+use testkit::member::MemberSpec;
 use testkit::requests::http;
 use testkit::wait::{WAIT_TIMEOUT, ensure, until};
 
@@ -203,4 +206,64 @@ async fn a_snapshot_replaces_the_data_of_a_member_that_has_missed_a_restore() {
     wait_for_line(&cluster, 2, "applying snapshot").await;
     assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
     cluster.wait_for_convergence().await;
+}
+
+#[tokio::test]
+async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = database_with_key(dir.path()).await;
+    let mut cluster = configured(dir.path(), &[3, 3, 3], &[("initial-cluster-token", "restored".to_owned())]);
+    (0..3).for_each(|index| add_flag(&mut cluster, index, "--auto-join=false"));
+    (0..3).for_each(|index| cluster.restart(index));
+    cluster.put(2, "key", "before the restore").await;
+    cluster.wait_for_convergence().await;
+    // A peer first responds from its database, so that must have the client URLs.
+    for member in &mut cluster.members {
+        member.take().unwrap().terminate();
+    }
+
+    let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", urls[index])).join(",");
+    let restore_member = |cluster: &Cluster, index: usize| {
+        fs::remove_dir_all(&cluster.specs[index].data).unwrap();
+        let options = restore_options(&database, &cluster.specs[index].data, index, &initial, urls[index].clone());
+        restore(&disk(), &options, log::nowhere).unwrap();
+    };
+    restore_member(&cluster, 2);
+    cluster.restart(2);
+    wait_for_line(&cluster, 2, "waiting for the other initial members").await;
+    start_first_two(&mut cluster).await;
+    assert!(!cluster.members[2].take().unwrap().wait_for_exit(WAIT_TIMEOUT).success());
+    fs::remove_file(&cluster.specs[2].log).unwrap();
+    add_flag(&mut cluster, 2, "--auto-join=true");
+    assert_third_is_refused(&cluster, "knows it from before that");
+
+    (0..2).for_each(|index| cluster.kill(index));
+    (0..2).for_each(|index| restore_member(&cluster, index));
+    (0..3).for_each(|index| cluster.restart(index));
+    assert_eq!(cluster.get(2, "key", false).await.as_deref(), Some("value"));
+    // Its peers know it now, which must not prevent a restart.
+    cluster.wait_for_convergence().await;
+    cluster.kill(2);
+    cluster.restart(2);
+    cluster.put(2, "key", "after the restart").await;
+}
+
+#[test]
+fn a_directory_that_the_member_cannot_write_fails_its_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.start().terminate();
+    if rustix::process::geteuid().is_root() {
+        spec.shell = Some(r#"exec setpriv --bounding-set=-dac_override --inh-caps=-all "$0" "$@""#.to_owned());
+    }
+    for (path, kind) in [("member/wal", "WAL"), ("member", "member"), ("member/snap", "snapshot")] {
+        let set_mode = |mode| fs::set_permissions(spec.data.join(path), fs::Permissions::from_mode(mode)).unwrap();
+        set_mode(0o500);
+        let mut member = spec.spawn();
+        assert!(!member.wait_for_exit(WAIT_TIMEOUT).success());
+        assert!(member.log_text().contains(&format!("cannot write to {kind} directory")));
+        set_mode(0o700);
+    }
+    spec.start();
 }

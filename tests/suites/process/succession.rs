@@ -1,6 +1,7 @@
 //! After a recovery, one cluster serves: old members stop for a recovered voter, and an operator can undo that.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -268,6 +269,84 @@ async fn a_second_survivor_does_not_start_beside_the_first() {
     shell(&command);
     cluster.restart(1);
     assert_eq!(cluster.get(1, "owner", false).await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn the_members_of_an_earlier_recovery_from_the_same_data_overwrite_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let in_dir = |command: &str| shell(&format!("cd '{}' && {command}", dir.path().display()));
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    recover_in_place(&cluster, 0);
+    in_dir("rm -r m1 m2");
+    restart_with(&mut cluster, 0, &["--strict-reconfig-check=false"]);
+    let urls = [0, 1, 2].map(|index| format!("http://127.0.0.1:{}", cluster.specs[index].peer_port));
+    for index in [1, 2] {
+        cluster.put(0, "owner", "first").await;
+        let add = pb::MemberAddRequest {
+            peer_ur_ls: vec![urls[index].clone()],
+            is_learner: false,
+        };
+        let _: pb::MemberAddResponse = cluster.call(0, MEMBER_ADD, &add).await;
+        let initial: Vec<String> = (0..=index).map(|index| format!("m{index}={}", urls[index])).collect();
+        let flags = flags(index, &cluster.specs[index], "http", &initial.join(","), "existing");
+        cluster.specs[index].environment.clear();
+        configure(&mut cluster.specs[index], dir.path(), index, &flags, ConfigStyle::Equals);
+        cluster.restart(index);
+        cluster.put(index, "owner", "first").await;
+    }
+    cluster.wait_for_convergence().await;
+    cluster.kill(0);
+    cluster.put(1, "owner", "first").await;
+
+    in_dir("rm -r m0 && mv m0.lost m0");
+    recover_in_place(&cluster, 0);
+    cluster.restart(0);
+    let log = await_exit(&mut cluster, 0, 1);
+    assert!(log.contains("still has a leader"), "{log}");
+    (1..3).for_each(|index| cluster.kill(index));
+    shell(&advised_command(&log));
+    cluster.restart(0);
+    cluster.put(0, "owner", "second").await;
+    (1..3).for_each(|index| cluster.restart(index));
+    for _ in 0..100 {
+        cluster.put(1, "other", "value").await;
+    }
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("second"));
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn needs_mount_a_recovery_gives_a_new_wal_directory_to_the_owner_of_the_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    let (data, wal) = (cluster.specs[0].data.display(), dir.path().join("wal"));
+    shell(&format!(
+        "rm -r {data}/member/wal && chown -R 65534 {data} && mkdir {}",
+        wal.display()
+    ));
+    cluster.specs[0]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push(format!("--wal-dir={}", wal.display()));
+    recover_in_place(&cluster, 0);
+    assert_eq!(fs::metadata(wal).unwrap().uid(), 65534);
+}
+
+#[tokio::test]
+async fn a_recovery_leaves_other_files_in_the_data_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = start(dir.path(), &[]).await;
+    (0..3).for_each(|index| cluster.kill(index));
+    let certificate = cluster.specs[0].data.join("server.pem");
+    fs::write(&certificate, "").unwrap();
+    recover_in_place(&cluster, 0);
+    assert!(certificate.exists());
+    cluster.restart(0);
+    assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("old"));
 }
 
 /// An ordinary removal is no recovery.

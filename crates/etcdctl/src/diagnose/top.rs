@@ -91,7 +91,11 @@ mod tests {
 
     #[test]
     fn a_row_without_a_figure_is_left_out() {
-        let query = Query { by: "prefix", prefix: Default::default(), interval: Duration::ZERO };
+        let query = Query {
+            by: "prefix",
+            prefix: Default::default(),
+            interval: Duration::ZERO,
+        };
         let mut usage = Usage::default();
         usage.rows.extend([Row::default(), Row::default()]);
         usage.rows[1].reads_per_second = 1.0;

@@ -79,7 +79,10 @@ fn load(file: &Keys, key: &KeyValue) -> Result<KeyValue, Exit> {
 fn load_expanded(file: &Keys, key: &KeyValue) -> Result<Bytes, Exit> {
     compression::expand(load(file, key)?.value).ok_or_else(|| {
         let key = printable(&key.key);
-        Exit::new(ERROR, format!("Kubernetes has compressed {key} in an unknown way: use a later etcdctl"))
+        Exit::new(
+            ERROR,
+            format!("Kubernetes has compressed {key} in an unknown way: use a later etcdctl"),
+        )
     })
 }
 

@@ -144,7 +144,9 @@ impl Directory {
         } else {
             "rebuild --help"
         };
-        Err(missing.advise(format!("Put that key back, or replace the CA: the next step is etcdutl cluster {next}")))
+        Err(missing.advise(format!(
+            "Put that key back, or replace the CA: the next step is etcdutl cluster {next}"
+        )))
     }
 
     /// Files that are already there come from an interrupted attempt, and are the ones that were in use.

@@ -102,7 +102,15 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
     let report = report::directories(&survivors, &ours, &state);
     let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
-    let foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
+    // If the result of an earlier recovery has lost its database, the originals can produce that again.
+    let origin = if plan.is_some() {
+        None
+    } else {
+        ours.iter().find_map(|found| survivor::origin(disk, found))
+    };
+    let is_original = |found: &&Assessment| origin.as_ref().is_some_and(|origin| survivor::belongs_to(found, origin));
+    let (originals, foreign): (Vec<_>, Vec<_>) =
+        survivors.iter().filter(|found| !is_ours(found)).partition(is_original);
     if let Some((later, reason)) = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state) {
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
@@ -148,12 +156,15 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         };
         return Err(offer.refusal(&backup, &(report + &report::missing_wals(&survivors))));
     }
+    if !originals.is_empty() {
+        return Err(refusals::lost_result(disk, &originals, &ours, own, request, options, &report));
+    }
     if let Some(damaged) = damaged {
         let again = refusals::after_acceptance(disk, &damaged, &ours, request, options);
         return Err(refusals::damaged_database(&damaged, plan, &again, &report));
     }
     let Some(choice) = &choice else {
-        return Err(refusals::nothing_left(&report, &backup.text));
+        return Err(refusals::nothing_left(&report, &backup.text, origin.is_some()));
     };
     let Some(own) = own else {
         let named = options.name.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();

@@ -89,7 +89,8 @@ pub fn loss(disk: &DynDisk, choice: &Choice, has_rivals: bool) -> String {
     }
     if choice.is_superseded {
         return "Possible data loss: this cluster was recovered before, and these directories lack every write since. If \
-                the recovered cluster's data still exists, use that instead."
+                the recovered cluster's data still exists, use that instead. Otherwise restart all clients, which may have \
+                seen higher revisions."
             .to_owned();
     }
     if choice.committed > choice.plan.last.index {

@@ -44,8 +44,14 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
     let (old, new, mut commands) = (shell_path(data_dir), shell_path(output), Vec::new());
     // Root may run the recovery for a service that has its own user.
     let creator = files::owner(output).or_else(|| files::owner(Path::new("/proc/self")));
-    if files::owner(data_dir) != creator {
-        commands.push(format!("chown -R --reference={old} {new}"));
+    let dirs = || [data_dir].into_iter().chain(wal_dir);
+    if let Some(reference) = dirs().find(|dir| files::owner(dir) != creator).map(shell_path) {
+        // Root has created the directory on a disk that replaces a lost one.
+        let created = dirs().filter(|dir| files::owner(dir) == creator);
+        let created: String = created
+            .map(|dir| format!(" && chown --reference={reference} {}", shell_path(dir)))
+            .collect();
+        commands.push(format!("chown -R --reference={reference} {new}{created}"));
     }
     let (member, default_wal) = (data_dir.join("member"), data_dir.join("member/wal"));
     let link = std::fs::read_link(&default_wal).ok();
@@ -57,7 +63,11 @@ pub fn file_commands(disk: &DynDisk, data_dir: &Path, wal_dir: Option<&Path>, ou
         commands.push(replace_contents(&member, wal_dir.unwrap_or(&default_wal), &lost, output));
         return commands;
     }
-    if wal_dir.is_none() && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
+    // The member may need other files there, such as its certificates.
+    let has_other_files = disk
+        .list(data_dir)
+        .is_ok_and(|entries| entries.iter().any(|entry| entry.name != "member"));
+    if wal_dir.is_none() && !has_other_files && !is_unmovable(data_dir) && !output.starts_with(data_dir) {
         commands.push(format!("mv -T {old} {}", shell_path(&unused_path(with_suffix(data_dir, ".lost")))));
         commands.push(format!("mv {new} {old}"));
         return commands;

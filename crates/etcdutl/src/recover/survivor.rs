@@ -7,7 +7,7 @@ use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
 use member::cluster::State;
 use member::internal::assessment::Assessment;
-use member::internal::succession::{Files, Predecessor};
+use member::internal::succession::{Files, Lineage, Predecessor};
 use prost::Message;
 use world::DynDisk;
 
@@ -32,6 +32,13 @@ pub fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<V
             missing.join(" "),
             refusals::command(request, options)
         )));
+    }
+    let is_member_dir = |dir: &&PathBuf| !exists(&dir.join("member")) && exists(&dir.join("snap"));
+    if let Some(dir) = [&request.data_dir].into_iter().chain(&request.compare).find(is_member_dir) {
+        let text = format!("{} is not a data directory, but the subdirectory of one", dir.display());
+        return Err(
+            Failure::new(text).advise("Name a directory that contains it as `member`, or a link of that name to it")
+        );
     }
     if let Some(dir) = request.compare.iter().find(|dir| !exists(&dir.join("member"))) {
         let text = format!("--compare={}: not a data directory: it has no member subdirectory", dir.display());
@@ -78,10 +85,29 @@ pub fn later_cluster<'a>(
     Some((later, "belongs to another cluster, which may be the later one"))
 }
 
+/// The cluster from which this directory was recovered, if its WAL still begins at the result of that recovery.
+pub fn origin(disk: &DynDisk, found: &Assessment) -> Option<Predecessor> {
+    let lineage = lineage(disk, found)?;
+    let latest = lineage.predecessors.into_iter().next()?;
+    let has_new_id = found.overview.member().is_some_and(|id| id.0 != latest.member);
+    (found.overview.log.is_restored && has_new_id).then_some(latest)
+}
+
+pub fn belongs_to(found: &Assessment, origin: &Predecessor) -> bool {
+    match found.overview.log.identity.zip(origin.cluster) {
+        Some(((cluster, _), recorded)) => cluster.0 == recorded,
+        None => found.overview.members.members.contains_key(&origin.member),
+    }
+}
+
+fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
+    Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
+}
+
 /// Whether this directory of another cluster was recovered from `cluster`, and may have had a leader since.
 fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, state: &State) -> bool {
-    let (log, files) = (&found.overview.log, Files::new(disk, &found.overview.config.member_dir()));
-    let Ok(Some(lineage)) = files.lineage() else { return false };
+    let log = &found.overview.log;
+    let Some(lineage) = lineage(disk, found) else { return false };
     let is_predecessor = |it: &Predecessor| match it.cluster.zip(cluster) {
         Some((recorded, cluster)) => recorded == cluster.0,
         None => state.members.contains_key(&it.member),
@@ -91,7 +117,7 @@ fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, stat
 
 /// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.
 pub fn was_forced(disk: &DynDisk, found: &Assessment) -> bool {
-    matches!(Files::new(disk, &found.overview.config.member_dir()).lineage(), Ok(Some(lineage)) if lineage.is_forced())
+    lineage(disk, found).is_some_and(|lineage| lineage.is_forced())
 }
 
 pub fn failure(error: OpenError) -> Failure {

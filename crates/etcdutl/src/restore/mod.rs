@@ -280,7 +280,7 @@ impl Snapshot {
             return Err(Failure::new("snapshot missing hash but --skip-hash-check=false").advise(format!(
                 "{} lacks the hash that `etcdctl snapshot save` appends: it is truncated, is not a snapshot, or is a \
                  database copied from a data directory. Use --skip-hash-check only for such a copy, taken while the \
-                 member was stopped",
+                 member was stopped. After a crash, only its WAL has the last writes: use etcdutl recover instead",
                 path.display()
             )));
         }

@@ -1,7 +1,8 @@
 //! Keeps an initial member out of Raft until its peers confirm that its ID has not run before.
 //!
 //! An emptied member that starts with its original flags derives its old ID. If no peer is up to say so, it must ask
-//! again when one appears: its vote could otherwise elect a member that lacks acknowledged writes.
+//! again when one appears: its vote could otherwise elect a member that lacks acknowledged writes. The same holds for a
+//! member that alone was restored. It would also apply the others' old entries to the restored keys.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,10 +11,10 @@ use std::path::PathBuf;
 use api::{ClusterId, MemberId};
 use world::{DynDisk, OpenMode};
 
-use super::initial::{check_not_bootstrapped, check_not_restored, check_still_member};
+use super::initial::{check_not_bootstrapped, check_not_restored, check_restored_too, check_still_member};
 use super::restore::FIRST_TERM;
 use super::wal_scan::recorded_snapshot;
-use super::{Config, ExistingCluster, OpenError};
+use super::{Config, ExistingCluster, OpenError, Opened};
 
 /// The file that exists from the creation of an initial member's WAL until the confirmation.
 #[derive(Clone)]
@@ -98,6 +99,20 @@ pub struct FirstContact {
     /// How many peers must confirm: enough to form a quorum with this member. With fewer, it is in none anyway.
     needed: usize,
     confirmed: BTreeSet<MemberId>,
+    is_restored: bool,
+}
+
+impl Opened {
+    /// The confirmations that this member needs before it takes part in Raft. `is_unconfirmed` says that
+    /// [`Unconfirmed`] exists. A restore writes no marker, but its member is in the first term until it takes part.
+    #[doc(hidden)]
+    pub fn first_contact(&self, is_unconfirmed: bool) -> Option<FirstContact> {
+        let is_restored = self.is_restored() && self.start.hard_state.term() <= FIRST_TERM.0;
+        (is_unconfirmed || is_restored).then(|| FirstContact {
+            is_restored,
+            ..FirstContact::new(self.member_id, self.cluster_id, self.members_at_commit)
+        })
+    }
 }
 
 impl FirstContact {
@@ -107,6 +122,7 @@ impl FirstContact {
             cluster,
             needed: members / 2,
             confirmed: BTreeSet::new(),
+            is_restored: false,
         }
     }
 
@@ -116,9 +132,13 @@ impl FirstContact {
     /// This ID has run before, was removed, or belongs to a restored cluster.
     pub fn hear(&mut self, peer: MemberId, reported: &ExistingCluster) -> Result<(), OpenError> {
         if reported.cluster_id == self.cluster {
-            check_not_bootstrapped(reported, self.local)?;
-            check_still_member(reported, self.local, self.cluster)?;
-            check_not_restored(reported, self.cluster)?;
+            if self.is_restored {
+                check_restored_too(peer, reported, self.local)?;
+            } else {
+                check_not_bootstrapped(reported, self.local)?;
+                check_still_member(reported, self.local, self.cluster)?;
+                check_not_restored(reported, self.cluster)?;
+            }
             // A peer that does not list this member has applied too little to know.
             if reported.members.iter().any(|member| member.id() == self.local) {
                 self.confirmed.insert(peer);
@@ -129,6 +149,10 @@ impl FirstContact {
 
     pub(crate) fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.is_restored
     }
 
     pub fn is_confirmed(&self) -> bool {

@@ -6,7 +6,7 @@ use std::fmt;
 
 use api::{ClusterId, MemberId};
 
-use super::assessment::without_data;
+use super::assessment::{shell_word, without_data};
 use super::{Config, OpenError, refuse};
 use crate::cluster::{Member, id};
 
@@ -122,6 +122,21 @@ pub(super) fn check_not_bootstrapped(existing: &ExistingCluster, own: MemberId) 
         ));
     }
     Ok(())
+}
+
+/// Refuses the first start of a restored member beside a peer that knows its ID from before. A restore clears all client
+/// URLs.
+pub(super) fn check_restored_too(peer: MemberId, existing: &ExistingCluster, own: MemberId) -> Result<(), OpenError> {
+    let Some(known) = existing.members.iter().find(|member| member.id() == own && member.has_run()) else {
+        return Ok(());
+    };
+    refuse(format!(
+        "member {own} has already been bootstrapped: its data directory was restored from a snapshot, but the running \
+         member {peer} knows it from before that. Their data would diverge. To restore the cluster, stop all members, \
+         and restore the same snapshot for each. To keep the cluster's data instead, move this member's data and WAL \
+         directories aside, run `etcdctl member replace {own} --peer-urls={}`, and start it with the settings that this prints",
+        shell_word(known.peer_urls.join(","))
+    ))
 }
 
 /// Refuses to bootstrap an initial member that its cluster has removed. It could never start on that WAL.

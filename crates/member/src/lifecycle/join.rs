@@ -189,7 +189,8 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
     if cluster.awaits(&config.peer_urls) {
         "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, if you \
-         are certain that this one has never run, start it once with --strict-bootstrap=false".to_owned()
+         are certain that this one has never run, start it once with --strict-bootstrap=false"
+            .to_owned()
     } else if cluster.members.iter().any(|member| member.name == *name) {
         format!(
             "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run: etcdctl \

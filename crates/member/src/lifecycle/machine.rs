@@ -49,6 +49,8 @@ pub(super) enum Pending {
     Salvage(Fallback),
     Join(Box<Join>),
     Stop(End),
+    /// As `Stop`, before the files of an unconfirmed member are discarded.
+    StopToDiscard,
     Discard,
     /// The last thing that a process does before it fails.
     LastRecord,
@@ -184,7 +186,7 @@ impl Lifecycle {
             (Pending::Repair(repair), event) => self.continue_repair(repair, event),
             (Pending::Salvage(fallback), Event::Salvaged(result)) => self.salvaged(fallback, result),
             (Pending::Join(join), event) => self.continue_join(join, event),
-            (Pending::Stop(End::Failed), Event::Done(_)) => {
+            (Pending::StopToDiscard, Event::Done(_)) => {
                 self.ask(Pending::Discard, Action::Store(Task::DiscardUnconfirmed))
             }
             (Pending::Stop(end), Event::Done(_)) => Action::Exit(end),
@@ -318,10 +320,15 @@ impl Lifecycle {
 
     fn contacted(&mut self, mut contact: FirstContact, reports: &[(MemberId, ExistingCluster)]) -> Action {
         if let Err(refusal) = reports.iter().try_for_each(|(peer, cluster)| contact.hear(*peer, cluster)) {
-            // Only here may data be discarded: this member has never taken part in Raft.
             self.refusal = Some(refusal);
             self.enter(Phase::Draining);
-            return self.ask(Pending::Stop(End::Failed), Action::Stop(End::Failed));
+            // Only here may data be discarded: this member has never taken part in Raft. Restored data stays.
+            let next = if contact.is_restored() {
+                Pending::Stop(End::Failed)
+            } else {
+                Pending::StopToDiscard
+            };
+            return self.ask(next, Action::Stop(End::Failed));
         }
         if !contact.is_confirmed() {
             let reason = if reports.iter().any(|(_, reported)| reported.cluster_id != contact.cluster()) {

@@ -65,15 +65,14 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         unconfirmed,
         is_unclean,
     } = opened;
-    let contact = FirstContact::new(opened.member_id, opened.cluster_id, opened.members_at_commit);
-    let contact = unconfirmed.exists()?.then_some(contact);
+    let contact = opened.first_contact(unconfirmed.exists()?);
     let config = &prepared.config;
     let term = Term(opened.start.hard_state.term());
     let succession = Succession::start(succession_files(&disk, config), opened.cluster_id, opened.member_id, term)?;
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, mut machines) = build_node(opened, config, clock, peers, &queues)?;
-    if succession.lineage.as_ref().is_some_and(|lineage| lineage.is_forced()) {
+    if succession.lineage.is_some() {
         machines.replicator.distrust_strangers();
     }
     node.metrics().unclean_start.set(i64::from(is_unclean));

@@ -12,6 +12,8 @@ use member::internal::lifecycle::{Entry, Event, corruption_to_salvage};
 use member::internal::succession;
 use member::repair::{Files, Quarantine};
 use net::accept::{ConnectionLimiter, Listener};
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 use telemetry::log::{self, field};
 use world::os::{OsClock, OsDisk};
 use world::{Clock, DynDisk};
@@ -140,6 +142,9 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
         check_added_as_learner(config, cluster)?;
     }
     let mut member_config = member_config(&prepared, existing);
+    if prepared.member_initialized {
+        check_writable(&member_config)?;
+    }
     let lineage = succession_files(&disk, config);
     if let Some(rivals) = lineage.before_start(&member_config)? {
         let checked = preflight::check_recovered(&peers, &rivals, &lineage, leader_timeout(config)).await;
@@ -205,11 +210,29 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
     }))
 }
 
+/// The member could otherwise serve until it needs a new file, such as the next WAL segment. The wording is etcd's.
+fn check_writable(config: &bootstrap::Config) -> Result<(), OpenError> {
+    for (kind, dir) in [
+        ("WAL", config.wal_dir()),
+        ("member", config.member_dir()),
+        ("snapshot", config.snap_dir()),
+    ] {
+        // Opening the files reports any other error.
+        if accessat(CWD, &dir, Access::WRITE_OK, AtFlags::EACCESS) == Err(Errno::ACCESS) {
+            return Err(OpenError::Refused(format!(
+                "cannot write to {kind} directory: {}: permission denied. Make this member's user its owner (chown)",
+                dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Logs what bootstrap found in the data directory, and what it did about it.
 fn log_notes(notes: &[Note]) {
     for note in notes {
         match note {
-            Note::V2Keys(_) => log::warn(&note.to_string(), &[]),
+            Note::V2Keys(_) | Note::LogRepaired(_) => log::warn(&note.to_string(), &[]),
             _ => log::info(&note.to_string(), &[]),
         }
         if let Note::ForcedNewCluster { .. } = note {

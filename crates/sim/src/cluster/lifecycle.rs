@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use member::bootstrap::{self, ExistingCluster, FirstContact, OpenError, Unconfirmed, repair};
+use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed, repair};
 use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
 use member::internal::lifecycle::{
@@ -238,13 +238,14 @@ impl Cluster {
             return Ok(None);
         };
         let found = repair::quarantine_of(&running.parts, &files).map_err(stop)?;
-        let contact = FirstContact::new(running.member, running.parts.cluster_id, running.parts.members_at_commit);
-        let is_unconfirmed = Unconfirmed::new(&disk, &config).exists().map_err(stop)?;
+        let contact = running
+            .parts
+            .first_contact(Unconfirmed::new(&disk, &config).exists().map_err(stop)?);
         self.process(host).quarantine = None;
         if let Some(found) = found {
             self.quarantine(host, found);
         }
-        Ok(Some(Event::Started(is_unconfirmed.then_some(contact))))
+        Ok(Some(Event::Started(contact)))
     }
 
     fn contact(&self, host: usize) -> Vec<(MemberId, ExistingCluster)> {

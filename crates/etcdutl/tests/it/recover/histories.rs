@@ -178,3 +178,35 @@ fn each_of_several_histories_is_offered_with_the_wal_that_continues_it() {
     cluster.recover(&[0, 1]).unwrap();
     assert_eq!(cluster.recovered_keys(), 7);
 }
+
+#[test]
+fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
+    let mut cluster = Cluster::new(3, "a");
+    cluster.put(1, 2);
+    cluster.recover(&[1]).unwrap();
+    fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+    cluster.voters = 1;
+    cluster.put(3, 5);
+    fs::remove_file(cluster.database(3)).unwrap();
+    assert_refused(cluster.recover(&[3]), &["add --compare for each original directory"]);
+
+    let advice = cluster.recover(&[3, 1]).unwrap_err().to_stderr(true);
+    let binaries = Path::new(env!("CARGO_BIN_EXE_etcdutl")).parent().unwrap();
+    let mut shell = std::process::Command::new("/bin/sh");
+    let output = shell
+        .args(["-c", advice.lines().last().unwrap()])
+        .env("PATH", binaries)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{advice}{output:?}");
+    assert_eq!(cluster.recovered_keys(), 5);
+}
+
+#[test]
+fn the_subdirectory_member_is_not_taken_for_an_empty_data_directory() {
+    let cluster = Cluster::new(3, "a");
+    assert_refused(
+        cluster.recover_from(vec![cluster.dir(0).join("member")]),
+        &["but the subdirectory of one"],
+    );
+}

@@ -84,9 +84,10 @@ impl Files {
                 self.removal_command(UNSTARTED)
             ))
         })?;
-        let latest = lineage.and_then(|lineage| lineage.predecessors.into_iter().next());
-        Ok(latest.map(|latest| Rivals {
+        let Some(lineage) = lineage else { return Ok(None) };
+        Ok(lineage.predecessors.into_iter().next().map(|latest| Rivals {
             cluster: latest.cluster.map(ClusterId),
+            successor: ClusterId(lineage.cluster),
             members: latest.abandoned,
         }))
     }

@@ -112,6 +112,8 @@ impl Lineage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rivals {
     pub cluster: Option<ClusterId>,
+    /// The successor's own ID. An earlier recovery of the same data has it too.
+    pub successor: ClusterId,
     pub members: Vec<Abandoned>,
 }
 
@@ -120,6 +122,7 @@ impl Rivals {
     pub fn of_forced(cluster: ClusterId, others: &[Member]) -> Rivals {
         Rivals {
             cluster: Some(cluster),
+            successor: cluster,
             members: others.iter().map(Abandoned::from).collect(),
         }
     }
@@ -134,6 +137,6 @@ impl Rivals {
         // The sibling's own ID is unknown here if it was recovered from before its replacement.
         let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
         let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(is_shared));
-        is_predecessor || is_sibling
+        is_predecessor || is_sibling || found.cluster_id == self.successor
     }
 }
