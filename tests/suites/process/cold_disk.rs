@@ -101,7 +101,7 @@ fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
 }
 
 #[tokio::test]
-async fn the_previous_values_of_a_large_deletion_occupy_no_thread_for_short_reads() {
+async fn the_previous_values_of_a_large_deletion_occupy_no_thread_of_gets_or_lists() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let spec = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]);
     let member = spec.start();
@@ -126,8 +126,8 @@ async fn the_previous_values_of_a_large_deletion_occupy_no_thread_for_short_read
         .unwrap()
         .events;
     assert_eq!(events.iter().filter(|event| event.prev_kv.is_some()).count(), KEYS);
-    let (both, long) = (read_by(&member, &["disk"]), read_by(&member, &["disk-long"]));
-    assert!(long > KEYS * VALUE_BYTES / 4 && long == both, "{long} of {both}");
+    let (all, own) = (read_by(&member, &["disk"]), read_by(&member, &["disk-watch"]));
+    assert!(own > KEYS * VALUE_BYTES / 4 && own == all, "{own} of {all}");
 }
 
 #[tokio::test]

@@ -230,8 +230,10 @@ async fn a_member_that_alone_was_restored_is_refused_until_all_are() {
         restore(&disk(), &options, log::nowhere).unwrap();
     };
     restore_member(&cluster, 2);
+    // A campaign raises its term, which is no confirmation.
+    add_flag(&mut cluster, 2, "--pre-vote=false");
     cluster.restart(2);
-    wait_for_line(&cluster, 2, "waiting for the other initial members").await;
+    wait_for_line(&cluster, 2, "became candidate at term 3").await;
     start_first_two(&mut cluster).await;
     assert!(!cluster.members[2].take().unwrap().wait_for_exit(WAIT_TIMEOUT).success());
     fs::remove_file(&cluster.specs[2].log).unwrap();

@@ -8,6 +8,7 @@ mod backup_check;
 mod choice;
 mod divergence;
 pub(crate) mod from_backup;
+mod lost_result;
 mod refusals;
 mod report;
 mod restore_offer;
@@ -24,6 +25,7 @@ use world::DynDisk;
 
 use self::backup_check::Verdict;
 use self::choice::{Choice, latest_members, same_cluster};
+use self::lost_result::LostResult;
 use crate::Failure;
 use crate::log::Logger;
 use crate::progress::Progress;
@@ -102,15 +104,12 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
     let report = report::directories(&survivors, &ours, &state);
     let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
-    // If the result of an earlier recovery has lost its database, the originals can produce that again.
-    let origin = if plan.is_some() {
-        None
+    let mut foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
+    let lost_result = if plan.is_none() {
+        LostResult::find(disk, &ours, &mut foreign)
     } else {
-        ours.iter().find_map(|found| survivor::origin(disk, found))
+        None
     };
-    let is_original = |found: &&Assessment| origin.as_ref().is_some_and(|origin| survivor::belongs_to(found, origin));
-    let (originals, foreign): (Vec<_>, Vec<_>) =
-        survivors.iter().filter(|found| !is_ours(found)).partition(is_original);
     if let Some((later, reason)) = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state) {
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
@@ -156,15 +155,19 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         };
         return Err(offer.refusal(&backup, &(report + &report::missing_wals(&survivors))));
     }
-    if !originals.is_empty() {
-        return Err(refusals::lost_result(disk, &originals, &ours, own, request, options, &report));
+    if let Some(refusal) = lost_result
+        .as_ref()
+        .and_then(|lost| lost.refusal(disk, &ours, request, options, &report))
+    {
+        return Err(refusal);
     }
+    let report = report + &lost_result.as_ref().map_or(String::new(), LostResult::hint);
     if let Some(damaged) = damaged {
         let again = refusals::after_acceptance(disk, &damaged, &ours, request, options);
         return Err(refusals::damaged_database(&damaged, plan, &again, &report));
     }
     let Some(choice) = &choice else {
-        return Err(refusals::nothing_left(&report, &backup.text, origin.is_some()));
+        return Err(refusals::nothing_left(&report, &backup.text));
     };
     let Some(own) = own else {
         let named = options.name.as_ref().map(|name| format!(" {name:?}")).unwrap_or_default();
@@ -221,6 +224,12 @@ fn alone(own: &Member) -> (&str, String) {
     (name, pairs.join(","))
 }
 
+/// A new token gives a new cluster ID, so that no member of the old cluster mistakes this one for its own. Two results
+/// get the same IDs only if they have the same keys and revisions.
+fn token(own: &Member, plan: &Plan, bump_revision: u64) -> String {
+    format!("recovered-{}-{}-{}-{bump_revision}", own.id, plan.last.term, plan.last.index)
+}
+
 /// Writes the new data directory, and returns its description for the report.
 fn build(
     disk: &DynDisk,
@@ -238,8 +247,7 @@ fn build(
         data_dir: Some(output.to_owned()),
         wal_dir: None,
         initial_cluster,
-        // A new token gives a new cluster ID, so that no member of the old cluster mistakes this one for its own.
-        initial_cluster_token: format!("recovered-{}-{}-{}", own.id, plan.last.term, plan.last.index),
+        initial_cluster_token: token(own, plan, bump_revision),
         initial_advertise_peer_urls: own.peer_urls.join(","),
         skip_hash_check: true,
         bump_revision,

@@ -4,13 +4,12 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use member::bootstrap::Config;
-use member::cluster::Member;
-use member::internal::assessment::{Assessment, Plan, accept_command, unused_path};
+use member::internal::assessment::{Assessment, Plan, accept_command};
 use world::DynDisk;
 
 use super::choice::Choice;
 use super::survivor::was_forced;
-use super::{DEFAULT_BUMP, Options, Recover, display_name, divergence, steps};
+use super::{DEFAULT_BUMP, Options, Recover, display_name, divergence};
 use crate::Failure;
 use crate::print::shell_word;
 
@@ -49,7 +48,7 @@ pub fn command(request: &Recover, options: &Options) -> String {
 }
 
 /// A line with the command for only these directories.
-fn only(config: &Config, others: &[&Config], request: &Recover, options: &Options) -> String {
+pub fn only(config: &Config, others: &[&Config], request: &Recover, options: &Options) -> String {
     let name = if config.data_dir == request.data_dir {
         options.name.clone()
     } else {
@@ -192,53 +191,9 @@ pub fn damaged_database(damaged: &Plan, trusted: Option<&Plan>, again: &str, rep
     ))
 }
 
-/// The WAL of `ours` continues the result of an earlier recovery from the `originals`. A recovery is deterministic, so
-/// repeating it provides a database for that WAL.
-pub fn lost_result(
-    disk: &DynDisk,
-    originals: &[&Assessment],
-    ours: &[&Assessment],
-    own: Option<&Member>,
-    request: &Recover,
-    options: &Options,
-    report: &str,
-) -> Failure {
-    let base = unused_path(disk, &steps::with_suffix(request.data_dir.components().as_path(), ".base"));
-    let originals: Vec<&Config> = originals.iter().map(|found| &found.overview.config).collect();
-    let into_base = Recover {
-        output_dir: Some(base.clone()),
-        ..request.clone()
-    };
-    let mut repeat = only(
-        originals[0],
-        &originals[1..],
-        &into_base,
-        &Options {
-            ignores_backup: true,
-            ..Options::default()
-        },
-    );
-    repeat.extend(own.map(|own| format!(" --name={}", shell_word(&own.name))));
-    let base = Config::single("", base, "", "");
-    let ours: Vec<&Config> = ours.iter().map(|found| &found.overview.config).chain([&base]).collect();
-    let replay = only(ours[0], &ours[1..], request, options);
-    Failure::new("the recovered cluster has lost its database").advise(format!(
-        "{report}Its WAL has the writes since that recovery. These commands repeat the recovery, and add them. That \
-         needs the same original directories and --bump-revision as the first time:{repeat} >/dev/null && {}",
-        replay.trim_start()
-    ))
-}
-
-/// `was_recovered` says that a WAL continues the result of an earlier recovery.
-pub fn nothing_left(report: &str, backup: &str, was_recovered: bool) -> Failure {
-    let originals = if was_recovered {
-        "This member was recovered before, and its WAL has the writes since. To keep them, add --compare for each \
-         original directory of that recovery, such as DATA-DIR.lost.\n"
-    } else {
-        ""
-    };
+pub fn nothing_left(report: &str, backup: &str) -> Failure {
     Failure::new("no intact database was found").advise(format!(
-        "{report}{backup}{originals}In these directories, no data is left that can be proven. Name any other data or WAL directory \
+        "{report}{backup}In these directories, no data is left that can be proven. Name any other data or WAL directory \
          with --compare or --wal-dir. If a WAL and a snapshot are left, follow \"Add a WAL to a snapshot\" in the \
          recovery guide. Otherwise, restore the last snapshot or backup: etcdutl snapshot restore. Without one, bbolt \
          surgery on a copy may save a part of a corrupt database. To begin again without data, move the data and WAL \

@@ -6,12 +6,12 @@ use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
 use member::cluster::State;
-use member::internal::assessment::Assessment;
+use member::internal::assessment::{Assessment, unused_path};
 use member::internal::succession::{Files, Lineage, Predecessor};
 use prost::Message;
 use world::DynDisk;
 
-use super::{Options, Recover, choice, refusals};
+use super::{Options, Recover, choice, refusals, steps};
 use crate::print::shell_word;
 use crate::{Failure, files};
 
@@ -35,10 +35,7 @@ pub fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<V
     }
     let is_member_dir = |dir: &&PathBuf| !exists(&dir.join("member")) && exists(&dir.join("snap"));
     if let Some(dir) = [&request.data_dir].into_iter().chain(&request.compare).find(is_member_dir) {
-        let text = format!("{} is not a data directory, but the subdirectory of one", dir.display());
-        return Err(
-            Failure::new(text).advise("Name a directory that contains it as `member`, or a link of that name to it")
-        );
+        return Err(not_a_data_directory(disk, dir));
     }
     if let Some(dir) = request.compare.iter().find(|dir| !exists(&dir.join("member"))) {
         let text = format!("--compare={}: not a data directory: it has no member subdirectory", dir.display());
@@ -47,6 +44,20 @@ pub fn examine(disk: &DynDisk, request: &Recover, options: &Options) -> Result<V
     let others = request.compare.iter().enumerate().map(|(at, dir)| (dir, wal_dirs.get(at)));
     let dirs = [(&request.data_dir, options.wal_dir.as_ref())].into_iter().chain(others);
     dirs.map(|(dir, wal_dir)| assess(disk, dir, wal_dir.cloned())).collect()
+}
+
+/// `dir` is `member`, or an original that the printed commands have renamed.
+fn not_a_data_directory(disk: &DynDisk, dir: &Path) -> Failure {
+    let dir = std::path::absolute(dir.components().as_path()).unwrap_or_else(|_| dir.to_owned());
+    let advice = match dir.parent() {
+        Some(parent) if dir.ends_with("member") => format!("Name {} instead", shell_word(parent.display())),
+        _ => {
+            let parent = shell_word(unused_path(disk, &steps::with_suffix(&dir, ".dir")).display());
+            let dir = shell_word(dir.display());
+            format!("Name {parent} instead, after:\n  mkdir {parent} && ln -s {dir} {parent}/member")
+        }
+    };
+    Failure::new(format!("{} is not a data directory, but the subdirectory of one", dir.display())).advise(advice)
 }
 
 fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assessment, Failure> {
@@ -85,22 +96,7 @@ pub fn later_cluster<'a>(
     Some((later, "belongs to another cluster, which may be the later one"))
 }
 
-/// The cluster from which this directory was recovered, if its WAL still begins at the result of that recovery.
-pub fn origin(disk: &DynDisk, found: &Assessment) -> Option<Predecessor> {
-    let lineage = lineage(disk, found)?;
-    let latest = lineage.predecessors.into_iter().next()?;
-    let has_new_id = found.overview.member().is_some_and(|id| id.0 != latest.member);
-    (found.overview.log.is_restored && has_new_id).then_some(latest)
-}
-
-pub fn belongs_to(found: &Assessment, origin: &Predecessor) -> bool {
-    match found.overview.log.identity.zip(origin.cluster) {
-        Some(((cluster, _), recorded)) => cluster.0 == recorded,
-        None => found.overview.members.members.contains_key(&origin.member),
-    }
-}
-
-fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
+pub fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
     Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
 }
 

@@ -88,10 +88,10 @@ impl WatchStream {
         self.queue.lagging.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the next [`WatchStream::poll`] may read as many values as a list does.
+    /// Whether the next [`WatchStream::poll`] may read as many previous values as a list reads values.
     #[doc(hidden)]
-    pub fn has_long_read(&self) -> bool {
-        self.is_behind() || self.queue.has_long_lookup(POLL_RESPONSES)
+    pub fn has_long_lookup(&self) -> bool {
+        self.queue.has_long_lookup(POLL_RESPONSES)
     }
 
     #[doc(hidden)]

@@ -221,7 +221,8 @@ async fn poll(
     header: &ResponseHeader,
     ready: &mut Vec<RawWatchResponse>,
 ) -> Result<Polled, Status> {
-    let inline = if stream.is_behind() {
+    let is_behind = stream.is_behind();
+    let inline = if is_behind {
         None
     } else {
         if_cached(|| stream.poll(node.store(), header, ready))
@@ -231,13 +232,15 @@ async fn poll(
         None => {
             // An attempt that meets a cold page keeps the responses before it.
             let polled_so_far = Arc::new(Mutex::new(Vec::new()));
-            // The watchers of one large deletion would otherwise occupy all threads for short reads.
-            let is_long = stream.has_long_read();
+            let has_long_lookup = stream.has_long_lookup();
             let (store, stream, header, out) = (node.store().clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
-            let polled = match is_long {
-                true => node.read_long(caller.client(), poll).await?,
-                false => node.read_cold(caller.client(), poll).await?,
+            let polled = if has_long_lookup {
+                node.read_previous_values(caller.client(), poll).await?
+            } else if is_behind {
+                node.read_long(caller.client(), poll).await?
+            } else {
+                node.read_cold(caller.client(), poll).await?
             };
             ready.append(&mut polled_so_far.lock());
             polled

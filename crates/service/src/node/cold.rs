@@ -11,10 +11,12 @@ const SHORT_READ_THREADS: usize = 12;
 /// Each of these has a whole group of requests in flight.
 const LONG_READ_THREADS: usize = 4;
 
-/// There are two, so that a get or a current watch never queues after a list.
+/// A get or a current watch must never queue after a list.
 pub(super) struct ColdPools {
     short: Pool,
     pub long: Pool,
+    /// The watchers of one large deletion wait for the same values, and each holds a thread meanwhile.
+    previous_values: Pool,
 }
 
 impl ColdPools {
@@ -22,6 +24,7 @@ impl ColdPools {
         ColdPools {
             short: Pool::start("disk", SHORT_READ_THREADS, false),
             long: Pool::start("disk-long", LONG_READ_THREADS, true),
+            previous_values: Pool::start("disk-watch", LONG_READ_THREADS, false),
         }
     }
 
@@ -44,6 +47,17 @@ impl Node {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         self.cold_pools.run_short(client, read).await
+    }
+
+    /// For a watch that has met a cold page among the previous values of many events.
+    pub(crate) async fn read_previous_values<T: Send + 'static>(
+        &self,
+        client: Client,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let pool = &self.cold_pools.previous_values;
+        pool.room_for(client).await;
+        pool.run(client, read).await
     }
 
     /// Runs a short read on this thread, unless it needs the disk.

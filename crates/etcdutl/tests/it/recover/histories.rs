@@ -179,34 +179,52 @@ fn each_of_several_histories_is_offered_with_the_wal_that_continues_it() {
     assert_eq!(cluster.recovered_keys(), 7);
 }
 
-#[test]
-fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
-    let mut cluster = Cluster::new(3, "a");
-    cluster.put(1, 2);
-    cluster.recover(&[1]).unwrap();
-    fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
-    cluster.voters = 1;
-    cluster.put(3, 5);
-    fs::remove_file(cluster.database(3)).unwrap();
-    assert_refused(cluster.recover(&[3]), &["add --compare for each original directory"]);
-
-    let advice = cluster.recover(&[3, 1]).unwrap_err().to_stderr(true);
+/// Runs the command on the last line of the advice.
+fn follow(failure: &Failure) {
+    let advice = failure.to_stderr(true);
     let binaries = Path::new(env!("CARGO_BIN_EXE_etcdutl")).parent().unwrap();
-    let mut shell = std::process::Command::new("/bin/sh");
+    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+    let mut shell = std::process::Command::new("sh");
     let output = shell
         .args(["-c", advice.lines().last().unwrap()])
-        .env("PATH", binaries)
+        .env("PATH", path)
         .output()
         .unwrap();
     assert!(output.status.success(), "{advice}{output:?}");
-    assert_eq!(cluster.recovered_keys(), 5);
+}
+
+#[test]
+fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
+    let mut cluster = Cluster::new(5, "a");
+    cluster.put(1, 7);
+    cluster.recover(&[0, 1]).unwrap();
+    fs::rename(cluster.temp.path().join("new"), cluster.dir(5)).unwrap();
+    cluster.voters = 1;
+    cluster.put(5, 9);
+    fs::remove_file(cluster.database(5)).unwrap();
+    assert_refused(cluster.recover(&[5]), &["add --compare for every directory"]);
+    assert_refused(cluster.recover(&[5, 0]), &["do not reproduce"]);
+    let other_bump = Recover {
+        data_dir: cluster.dir(5),
+        compare: vec![cluster.dir(0), cluster.dir(1)],
+        output_dir: None,
+        bump_revision: 2000,
+    };
+    assert_refused(recover(&disk(), &other_bump, log::line), &["do not reproduce"]);
+
+    follow(&cluster.recover(&[5, 1, 0]).unwrap_err());
+    assert_eq!(cluster.recovered_keys(), 9);
 }
 
 #[test]
 fn the_subdirectory_member_is_not_taken_for_an_empty_data_directory() {
     let cluster = Cluster::new(3, "a");
+    let (member, renamed) = (cluster.dir(0).join("member"), cluster.dir(0).join("member.lost"));
     assert_refused(
-        cluster.recover_from(vec![cluster.dir(0).join("member")]),
-        &["but the subdirectory of one"],
+        cluster.recover_from(vec![member.clone()]),
+        &["but the subdirectory of one", "/m0 instead"],
     );
+    fs::rename(member, &renamed).unwrap();
+    follow(&cluster.recover_from(vec![renamed]).unwrap_err());
+    cluster.recover_from(vec![cluster.dir(0).join("member.lost.dir")]).unwrap();
 }
