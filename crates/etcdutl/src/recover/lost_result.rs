@@ -5,47 +5,47 @@
 
 use api::MemberId;
 use member::bootstrap::Config;
+use member::cluster::Member;
 use member::cluster::id::member_id;
 use member::internal::assessment::{Assessment, Plan, unused_path};
-use member::internal::succession::Predecessor;
 use world::DynDisk;
 
 use super::choice::Choice;
 use super::refusals::only;
-use super::{Options, Recover, steps, survivor, token};
+use super::{Options, Recover, steps, token};
 use crate::Failure;
 use crate::print::shell_word;
 
 pub struct LostResult<'a> {
-    /// The ID that the earlier recovery gave to its member.
+    /// The ID that the earlier recovery, or a restore, gave to the WAL's member. The side files may be lost too.
     member: MemberId,
-    origin: Predecessor,
-    /// The directories of the cluster from which it was recovered.
-    originals: Vec<&'a Assessment>,
+    /// The directories of other clusters, among which may be the originals.
+    foreign: &'a [&'a Assessment],
 }
 
 impl<'a> LostResult<'a> {
-    /// `ours` have no usable database. This removes the originals from `foreign`, because they are no later cluster.
-    pub fn find(disk: &DynDisk, ours: &[&Assessment], foreign: &mut Vec<&'a Assessment>) -> Option<LostResult<'a>> {
-        let (member, origin) = ours.iter().filter(|found| found.overview.log.is_restored).find_map(|found| {
-            let origin = survivor::lineage(disk, found)?.predecessors.into_iter().next()?;
-            // A forced member keeps its ID.
-            Some((found.overview.member().filter(|id| id.0 != origin.member)?, origin))
-        })?;
-        let is_original = |found: &mut &Assessment| match found.overview.log.identity.zip(origin.cluster) {
-            Some(((cluster, _), recorded)) => cluster.0 == recorded,
-            None => found.overview.members.members.contains_key(&origin.member),
-        };
-        let originals = foreign.extract_if(.., is_original).collect();
-        Some(LostResult { member, origin, originals })
+    /// `ours` have no usable database.
+    pub fn find(ours: &[&Assessment], foreign: &'a [&'a Assessment]) -> Option<LostResult<'a>> {
+        let mut overviews = ours.iter().map(|found| &found.overview);
+        let member = overviews.find(|found| found.log.is_restored && found.log.last.term > 1)?.member()?;
+        Some(LostResult { member, foreign })
     }
 
-    /// The member's name, if the originals produce the same result again.
-    fn reproduced_name(&self, bump_revision: u64) -> Option<String> {
-        let choice = Choice::new(Plan::select(&self.originals)?, &self.originals);
-        let own = choice.all_members().members.remove(&self.origin.member)?;
-        let repeated = member_id(&own.peer_urls, &token(&own, &choice.plan, bump_revision), None);
-        (repeated == self.member).then_some(own.name)
+    /// The directories that produce the same result again, and the name of its member.
+    fn originals(&self, bump_revision: u64) -> Option<(Vec<&Config>, String)> {
+        let cluster = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
+        self.foreign.iter().find_map(|first| {
+            let mut found = self.foreign.to_vec();
+            found.retain(|other| cluster(other).is_none() || cluster(other) == cluster(first));
+            let choice = Choice::new(Plan::select(&found)?, &found);
+            let repeated = |own: &Member| member_id(&own.peer_urls, &token(own, &choice.plan, bump_revision), None);
+            let own = choice
+                .all_members()
+                .members
+                .into_values()
+                .find(|own| repeated(own) == self.member)?;
+            Some((found.iter().map(|found| &found.overview.config).collect(), own.name))
+        })
     }
 
     /// The commands that keep the WAL's writes. `None` unless the right originals and flags are given.
@@ -57,7 +57,8 @@ impl<'a> LostResult<'a> {
         options: &Options,
         report: &str,
     ) -> Option<Failure> {
-        let name = shell_word(self.reproduced_name(request.bump_revision)?);
+        let (originals, name) = self.originals(request.bump_revision)?;
+        let name = shell_word(name);
         let base = unused_path(disk, &steps::with_suffix(request.data_dir.components().as_path(), ".base"));
         let into_base = Recover {
             output_dir: Some(base.clone()),
@@ -67,7 +68,6 @@ impl<'a> LostResult<'a> {
             ignores_backup: true,
             ..Options::default()
         };
-        let originals: Vec<&Config> = self.originals.iter().map(|found| &found.overview.config).collect();
         let repeat = only(originals[0], &originals[1..], &into_base, &without_backup);
         let base = Config::single("", base, "", "");
         let ours: Vec<&Config> = ours.iter().map(|found| &found.overview.config).chain([&base]).collect();
@@ -81,14 +81,14 @@ impl<'a> LostResult<'a> {
 
     /// What the operator must add for [`LostResult::refusal`].
     pub fn hint(&self) -> String {
-        let mut text =
-            "This member was recovered before, and its WAL has the writes since. To keep them, give the same \
-            --bump-revision as then, and add --compare for every directory that the recovery used. The survivor's is \
-            now DATA-DIR.lost or DATA-DIR/member.lost, and a separate WAL is in WAL-DIR/lost (--compare-wal-dir).\n"
-                .to_owned();
-        if !self.originals.is_empty() {
-            text += "The given directories and flags do not reproduce that recovery. A recovery from the originals alone \
-                     loses all writes since it.\n";
+        let mut text = "This cluster began with a restore or a recovery, and its WAL has the writes since. To keep them \
+            after a recovery, give the same --bump-revision as then, and add --compare for every directory that it used. \
+            The survivor's is now DATA-DIR.lost or DATA-DIR/member.lost, and a separate WAL is in WAL-DIR/lost \
+            (--compare-wal-dir).\n"
+            .to_owned();
+        if !self.foreign.is_empty() {
+            text += "The other clusters' directories do not reproduce such a recovery with these flags. You can recover \
+                     from one of those clusters alone, but that lacks this WAL's writes unless it is the later one.\n";
         }
         text
     }

@@ -104,13 +104,12 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
     let report = report::directories(&survivors, &ours, &state);
     let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
-    let mut foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
-    let lost_result = if plan.is_none() {
-        LostResult::find(disk, &ours, &mut foreign)
-    } else {
-        None
-    };
-    if let Some((later, reason)) = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state) {
+    let foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
+    let lost_result = if plan.is_none() { LostResult::find(&ours, &foreign) } else { None };
+    // Without its database, the result of a recovery would seem to be behind its originals.
+    let compares_revisions = lost_result.is_none();
+    let later = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state, compares_revisions);
+    if let Some((later, reason)) = later {
         return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
     }
     if let Some(reason) = choice.as_ref().and_then(|choice| divergence::find(disk, &ours, choice)) {

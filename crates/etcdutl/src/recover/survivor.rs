@@ -84,6 +84,7 @@ pub fn later_cluster<'a>(
     ours: &[&Assessment],
     foreign: &[&'a Assessment],
     state: &State,
+    compares_revisions: bool,
 ) -> Option<(&'a Assessment, &'static str)> {
     let cluster = choice::cluster_id(ours);
     if let Some(successor) = foreign.iter().find(|found| succeeds(disk, found, cluster, state)) {
@@ -91,12 +92,12 @@ pub fn later_cluster<'a>(
     }
     // A member that was added after a recovery has no lineage, and neither has a restored one.
     let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
-    let is_ahead = |found: &Assessment| ours.iter().all(|own| revision(own) < revision(found));
+    let is_ahead = |found: &Assessment| compares_revisions && ours.iter().all(|own| revision(own) < revision(found));
     let later = foreign.iter().find(|found| std::ptr::eq(**found, first) || is_ahead(found))?;
     Some((later, "belongs to another cluster, which may be the later one"))
 }
 
-pub fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
+fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
     Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
 }
 

@@ -121,7 +121,8 @@ async fn fetch_current_entry(
     }
     Err(JoinError::Fetch(
         "no quorum confirms that this member has never run. Start the other members first; or, if you are certain that \
-         it has never run, start it with --initial-cluster-state=new",
+         it has never run, start it with --initial-cluster-state=new. In a restored cluster, restore the same snapshot \
+         for it instead",
     ))
 }
 

@@ -201,7 +201,9 @@ fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
     fs::rename(cluster.temp.path().join("new"), cluster.dir(5)).unwrap();
     cluster.voters = 1;
     cluster.put(5, 9);
-    fs::remove_file(cluster.database(5)).unwrap();
+    // Only the WAL is left, as on a separate disk.
+    fs::remove_dir_all(cluster.dir(5).join("member/snap")).unwrap();
+    fs::remove_file(cluster.dir(5).join("member/predecessor.new")).unwrap();
     assert_refused(cluster.recover(&[5]), &["add --compare for every directory"]);
     assert_refused(cluster.recover(&[5, 0]), &["do not reproduce"]);
     let other_bump = Recover {
@@ -212,7 +214,9 @@ fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
     };
     assert_refused(recover(&disk(), &other_bump, log::line), &["do not reproduce"]);
 
-    follow(&cluster.recover(&[5, 1, 0]).unwrap_err());
+    let unrelated = Cluster::new(1, "b");
+    let dirs = vec![cluster.dir(5), unrelated.dir(0), cluster.dir(1), cluster.dir(0)];
+    follow(&cluster.recover_from(dirs).unwrap_err());
     assert_eq!(cluster.recovered_keys(), 9);
 }
 
