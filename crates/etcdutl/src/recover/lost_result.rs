@@ -3,6 +3,8 @@
 //! A recovery is deterministic, so repeating it provides a database for that WAL. The member's ID is derived from the
 //! last entry and the revision bump, which proves that the repetition gives the same data.
 
+use std::path::Path;
+
 use api::MemberId;
 use member::bootstrap::Config;
 use member::cluster::Member;
@@ -32,20 +34,30 @@ impl<'a> LostResult<'a> {
     }
 
     /// The directories that produce the same result again, and the name of its member.
-    fn originals(&self, bump_revision: u64) -> Option<(Vec<&Config>, String)> {
+    fn originals(&self, bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
         let cluster = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
         self.foreign.iter().find_map(|first| {
-            let mut found = self.foreign.to_vec();
-            found.retain(|other| cluster(other).is_none() || cluster(other) == cluster(first));
-            let choice = Choice::new(Plan::select(&found)?, &found);
-            let repeated = |own: &Member| member_id(&own.peer_urls, &token(own, &choice.plan, bump_revision), None);
-            let own = choice
-                .all_members()
-                .members
-                .into_values()
-                .find(|own| repeated(own) == self.member)?;
-            Some((found.iter().map(|found| &found.overview.config).collect(), own.name))
+            let mut fellows = self.foreign.to_vec();
+            fellows.retain(|other| cluster(other).is_none() || cluster(other) == cluster(first));
+            // The operator may also name a directory that the recovery did not have, and that reaches further.
+            self.reproduce(&[first], bump_revision)
+                .or_else(|| self.reproduce(&fellows, bump_revision))
         })
+    }
+
+    fn reproduce(&self, found: &[&'a Assessment], bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
+        let choice = Choice::new(Plan::select(found)?, found);
+        let plan = &choice.plan;
+        let repeated = |own: &Member| member_id(&own.peer_urls, &token(own, plan, bump_revision), None);
+        let own = choice
+            .all_members()
+            .members
+            .into_values()
+            .find(|own| repeated(own) == self.member)?;
+        // Further directories could complete an intact quorum, and the repetition would then advise starting that.
+        let owners = || plan.legs.iter().map(|leg| &leg.owner).chain([&plan.owner]);
+        let is_used = |config: &&Config| owners().any(|owner| owner.data_dir == config.data_dir);
+        Some((found.iter().map(|found| &found.overview.config).filter(is_used).collect(), own.name))
     }
 
     /// The commands that keep the WAL's writes. `None` unless the right originals and flags are given.
@@ -55,11 +67,12 @@ impl<'a> LostResult<'a> {
         ours: &[&Assessment],
         request: &Recover,
         options: &Options,
+        output: &Path,
         report: &str,
     ) -> Option<Failure> {
         let (originals, name) = self.originals(request.bump_revision)?;
         let name = shell_word(name);
-        let base = unused_path(disk, &steps::with_suffix(request.data_dir.components().as_path(), ".base"));
+        let base = unused_path(disk, &steps::with_suffix(output.components().as_path(), ".base"));
         let into_base = Recover {
             output_dir: Some(base.clone()),
             ..request.clone()

@@ -156,7 +156,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
     }
     if let Some(refusal) = lost_result
         .as_ref()
-        .and_then(|lost| lost.refusal(disk, &ours, request, options, &report))
+        .and_then(|lost| lost.refusal(disk, &ours, request, options, &output, &report))
     {
         return Err(refusal);
     }

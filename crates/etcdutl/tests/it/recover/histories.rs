@@ -221,6 +221,39 @@ fn a_recovered_member_without_its_database_keeps_the_writes_in_its_wal() {
 }
 
 #[test]
+fn originals_that_the_recovery_did_not_have_do_not_prevent_its_repetition() {
+    for further_puts in [7, 8] {
+        let mut cluster = Cluster::new(3, "a");
+        cluster.put(0, further_puts);
+        cluster.put(1, 7);
+        cluster.recover(&[1]).unwrap();
+        fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+        cluster.voters = 1;
+        cluster.put(3, 9);
+        fs::remove_file(cluster.database(3)).unwrap();
+        follow(&cluster.recover(&[3, 0, 1]).unwrap_err());
+        assert_eq!(cluster.recovered_keys(), 9);
+    }
+}
+
+#[test]
+fn a_repeated_recovery_leaves_out_the_originals_that_would_complete_a_quorum() {
+    let mut cluster = Cluster::new(3, "a");
+    cluster.put(1, 7);
+    fs::remove_file(cluster.database(1)).unwrap();
+    cluster.recover(&[0, 1]).unwrap();
+    fs::rename(cluster.temp.path().join("new"), cluster.dir(3)).unwrap();
+    cluster.put(2, 3);
+    cluster.voters = 1;
+    cluster.put(3, 9);
+    fs::remove_file(cluster.database(3)).unwrap();
+    let advice = cluster.recover(&[3, 0, 1, 2]).unwrap_err();
+    assert_eq!(advice.to_stderr(true).lines().last().unwrap().matches("--compare=").count(), 2);
+    follow(&advice);
+    assert_eq!(cluster.recovered_keys(), 9);
+}
+
+#[test]
 fn the_subdirectory_member_is_not_taken_for_an_empty_data_directory() {
     let cluster = Cluster::new(3, "a");
     let (member, renamed) = (cluster.dir(0).join("member"), cluster.dir(0).join("member.lost"));
