@@ -314,6 +314,8 @@ async fn the_members_of_an_earlier_recovery_from_the_same_data_overwrite_no_writ
         cluster.put(1, "other", "value").await;
     }
     assert_eq!(cluster.get(0, "owner", false).await.as_deref(), Some("second"));
+    let id = async |index| cluster.status(index).await.header.unwrap().cluster_id;
+    assert_ne!(id(0).await, id(1).await);
 }
 
 #[tokio::test]

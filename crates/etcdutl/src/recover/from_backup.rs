@@ -97,7 +97,7 @@ pub(crate) fn recover(
     let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request)?);
     let catalog = Catalog::open(crate::backup::open(url, logger)?)?;
     let (selection, download) = (catalog.select(Until::Newest)?, Download::beside(disk, &output)?);
-    let (history, ours) = (&selection.history, choice::same_cluster(&survivors));
+    let (history, ours) = (&selection.history, choice::same_cluster(disk, &survivors));
     let is_comparable = choice::cluster_id(&ours).is_none_or(|id| history.cluster() == Some(id.0));
     let reach_without = if is_comparable {
         Plan::select(&ours).map(|plan| plan.last.index)
@@ -181,7 +181,7 @@ fn ancestry(
     own: &Member,
     members: &mut cluster::State,
 ) -> Ancestry {
-    let (ours, cluster) = (choice::same_cluster(survivors), history.cluster().map(ClusterId));
+    let (ours, cluster) = (choice::same_cluster(disk, survivors), history.cluster().map(ClusterId));
     let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
     let dirs = survivors.iter().map(|found| found.overview.config.data_dir.as_path());
     let knows_all = earlier

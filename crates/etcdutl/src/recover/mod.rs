@@ -98,7 +98,7 @@ pub fn recover(disk: &DynDisk, request: &Recover, logger: Logger) -> Result<Stri
 /// As [`recover`].
 pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger: Logger) -> Result<String, Failure> {
     let survivors = survivor::examine(disk, request, options)?;
-    let ours = same_cluster(&survivors);
+    let ours = same_cluster(disk, &survivors);
     let choice = Plan::select(&ours).map(|plan| Choice::new(plan, &ours));
     let plan = choice.as_ref().map(|choice| &choice.plan);
     let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
@@ -223,8 +223,7 @@ fn alone(own: &Member) -> (&str, String) {
     (name, pairs.join(","))
 }
 
-/// A new token gives a new cluster ID, so that no member of the old cluster mistakes this one for its own. Two results
-/// get the same IDs only if they have the same keys and revisions.
+/// The member's ID is derived from this, so two results have the same one only if their keys and revisions are equal.
 fn token(own: &Member, plan: &Plan, bump_revision: u64) -> String {
     format!("recovered-{}-{}-{}-{bump_revision}", own.id, plan.last.term, plan.last.index)
 }

@@ -97,7 +97,7 @@ pub fn later_cluster<'a>(
     Some((later, "belongs to another cluster, which may be the later one"))
 }
 
-fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
+pub fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
     Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
 }
 

@@ -11,6 +11,7 @@ mod identity;
 
 use std::path::{Path, PathBuf};
 
+use api::ClusterId;
 use backup::Target;
 use backup::state::{Bookmark, State};
 use backup::target::redact;
@@ -130,6 +131,9 @@ fn restore_source(
     let paths = path_fields(&restore.snapshot, &config);
     logger(Level::Info, "restoring snapshot", &paths);
     let source = source()?;
+    if matches!(source, Source::SurvivingData(_)) {
+        new_cluster.cluster_id = random_cluster_id()?;
+    }
     let result = write_data_dir(disk, &config, &mut new_cluster, &source, restore, logger);
     if result.is_err() {
         clean_up(disk, &config, created_dir);
@@ -147,6 +151,14 @@ fn restore_source(
     warn_of_reuse(restore, &new_cluster, &ready, reached.is_some(), logger);
     warn_of_owner(&config, logger);
     Ok((ready, reached))
+}
+
+/// The same data can be recovered twice. The members that have joined one result must not overwrite the other.
+fn random_cluster_id() -> Result<ClusterId, Failure> {
+    let mut bytes = [0; 8];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Failure::new("cannot get random bytes for the cluster ID"))?;
+    // With these bits, the ID has the same length in every file, so a simulation stays repeatable.
+    Ok(ClusterId(u64::from_be_bytes(bytes) | (0b11 << 62)))
 }
 
 fn config(restore: &Restore, logger: Logger) -> Result<Config, Failure> {

@@ -1,10 +1,8 @@
-//! Protects a forced or recovered member from the old members that it has never heard of.
+//! Protects a forced member from the old members that it has never heard of.
 //!
 //! `--force-new-cluster` keeps the cluster ID, and can remove only the members that it knows. One that joined while
 //! this member was down may still lead the old cluster, and would overwrite the new Raft log. But a member that lags
 //! must follow an unknown leader too. So it does that only after long enough for an old member to notice its successor.
-//!
-//! Recovering the same data twice also repeats the IDs, so the members that have joined the first result are strangers.
 
 use super::Replicator;
 
@@ -19,7 +17,7 @@ pub(super) struct Strangers {
 }
 
 impl Replicator {
-    /// For a member that has been forced or recovered. Call it before the first step.
+    /// For a member that has been forced into a new cluster. Call it before the first step.
     #[doc(hidden)]
     pub fn distrust_strangers(&mut self) {
         self.strangers.are_distrusted = true;

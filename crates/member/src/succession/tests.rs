@@ -173,13 +173,16 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
         let members = predecessor(OLD, 2, &[1, 2, 3]).abandoned;
         let rivals = Rivals {
             cluster,
-            successor: ClusterId(300),
+            successor: None,
             members,
         };
         assert!(rivals.include(&forced_etcd().found, None));
         assert!(rivals.include(&recovered().found, Some(&lineage())));
         assert!(!rivals.include(&recovered().found, None));
-        let twin = Rivals { successor: NEW, ..rivals };
+        let twin = Rivals {
+            successor: Some(MemberId(11)),
+            ..rivals
+        };
         assert!(twin.include(&recovered().found, None), "a member that has joined the same result");
     }
 }
@@ -247,7 +250,7 @@ fn data_from_before_a_replacement_stops_the_old_members_only_if_the_new_voter_ha
 fn a_sibling_from_before_its_replacement_is_a_rival() {
     let rivals = Rivals {
         cluster: Some(OLD),
-        successor: ClusterId(300),
+        successor: None,
         members: predecessor(OLD, 2, &[21, 2, 3]).abandoned,
     };
     assert!(rivals.include(&recovered().found, Some(&lineage())));

@@ -18,8 +18,8 @@ pub use crate::deprecated::peers_preflight::*;
 /// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster) for one start. If this member is \
-                        one of its voters, and runs at its own peer URL, the other members then stop";
+const OVERRIDE: &str = "give the flag twice (--force-new-cluster --force-new-cluster) for one start. The other \
+                        members may then stop, but that is not certain, so keep them down";
 
 /// Fails if another process already runs as this member. Two processes with one vote could elect two leaders, and
 /// acknowledge writes that only one of them has.

@@ -72,7 +72,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
     let initial_peers = std::mem::take(&mut opened.initial_peers);
     let (queues, is_restored) = (Queues::new(), opened.is_restored());
     let (node, mut machines) = build_node(opened, config, clock, peers, &queues)?;
-    if succession.lineage.is_some() {
+    if succession.lineage.as_ref().is_some_and(|lineage| lineage.is_forced()) {
         machines.replicator.distrust_strangers();
     }
     node.metrics().unclean_start.set(i64::from(is_unclean));

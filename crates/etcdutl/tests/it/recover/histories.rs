@@ -254,6 +254,19 @@ fn a_repeated_recovery_leaves_out_the_originals_that_would_complete_a_quorum() {
 }
 
 #[test]
+fn two_results_of_the_same_recovery_that_have_run_are_different_clusters() {
+    let mut cluster = Cluster::new(3, "a");
+    for result in [3, 4] {
+        cluster.recover(&[0]).unwrap();
+        fs::rename(cluster.temp.path().join("new"), cluster.dir(result)).unwrap();
+    }
+    cluster.voters = 1;
+    cluster.put(3, 2);
+    cluster.put(4, 5);
+    assert_refused(cluster.recover(&[3, 4]), &["m4: belongs to another cluster"]);
+}
+
+#[test]
 fn the_subdirectory_member_is_not_taken_for_an_empty_data_directory() {
     let cluster = Cluster::new(3, "a");
     let (member, renamed) = (cluster.dir(0).join("member"), cluster.dir(0).join("member.lost"));

@@ -87,7 +87,7 @@ impl Files {
         let Some(lineage) = lineage else { return Ok(None) };
         Ok(lineage.predecessors.into_iter().next().map(|latest| Rivals {
             cluster: latest.cluster.map(ClusterId),
-            successor: ClusterId(lineage.cluster),
+            successor: Some(MemberId(lineage.member)),
             members: latest.abandoned,
         }))
     }

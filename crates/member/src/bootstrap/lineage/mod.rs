@@ -112,8 +112,8 @@ impl Lineage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rivals {
     pub cluster: Option<ClusterId>,
-    /// The successor's own ID. An earlier recovery of the same data has it too.
-    pub successor: ClusterId,
+    /// The recovered member's new ID. An earlier recovery from the same data has given it the same one.
+    pub successor: Option<MemberId>,
     pub members: Vec<Abandoned>,
 }
 
@@ -122,7 +122,7 @@ impl Rivals {
     pub fn of_forced(cluster: ClusterId, others: &[Member]) -> Rivals {
         Rivals {
             cluster: Some(cluster),
-            successor: cluster,
+            successor: None,
             members: others.iter().map(Abandoned::from).collect(),
         }
     }
@@ -137,6 +137,7 @@ impl Rivals {
         // The sibling's own ID is unknown here if it was recovered from before its replacement.
         let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
         let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(is_shared));
-        is_predecessor || is_sibling || found.cluster_id == self.successor
+        let is_twin = found.members.iter().any(|member| Some(member.id()) == self.successor);
+        is_predecessor || is_sibling || is_twin
     }
 }

@@ -140,9 +140,9 @@ impl Site {
         self.files(host).mark_started().map_err(|error| error.to_string())?;
         self.read_at[host] = None;
         self.queue.push(self.now + 1, Event::Tick(host, self.hosts[host].incarnations - 1));
-        let is_successor = self.lineage(host).is_some();
+        let is_forced = self.lineage(host).is_some_and(|lineage| lineage.is_forced());
         self.with_member(host, |running, out| {
-            if is_successor {
+            if is_forced {
                 running.replicator.distrust_strangers();
             }
             running.begin(out);
