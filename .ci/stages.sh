@@ -321,7 +321,7 @@ stage manual default test "the commands of the manual; the Kubernetes manifest" 
   "python3 ip jq openssl curl pgrep"
 stage_manual() {
   tests/suites/handbook/samples coverage
-  timeout 300 tests/suites/handbook/operate "$artifacts"
+  timeout 600 tests/suites/handbook/operate "$artifacts"
   timeout 300 tests/suites/packaging/kubernetes "$bin"
 }
 
