@@ -6,9 +6,6 @@
 use api::{ClusterId, MemberId};
 use member::cluster::{Member, State};
 use member::internal::assessment::{Assessment, Overview, Plan};
-use world::DynDisk;
-
-use super::survivor::lineage;
 
 pub struct Choice {
     pub plan: Plan,
@@ -26,26 +23,6 @@ pub struct Choice {
     pub is_superseded: bool,
     /// The highest index that any file shows to have been committed.
     pub committed: u64,
-}
-
-/// The directories that belong to the same cluster as the first one whose WAL names a cluster ID.
-pub fn same_cluster<'a>(disk: &DynDisk, found: &'a [Assessment]) -> Vec<&'a Assessment> {
-    let cluster_of = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
-    let cluster = found.iter().find_map(cluster_of);
-    let identified = found.iter().filter(|found| cluster.is_some() && cluster_of(found) == cluster);
-    let known: Vec<&u64> = identified.clone().flat_map(|found| found.overview.members.members.keys()).collect();
-    // A repeated recovery gets another cluster ID. Until it starts, its member's ID proves that it has the same data.
-    let is_repetition = |found: &Assessment| {
-        found.overview.log.last.term <= 1
-            && identified.clone().any(|own| own.overview.member() == found.overview.member())
-            && lineage(disk, found).is_some_and(|lineage| !lineage.is_forced())
-    };
-    let belongs = |found: &&Assessment| match (cluster_of(found), &found.overview.members.members) {
-        (Some(its_cluster), _) => Some(its_cluster) == cluster || is_repetition(found),
-        // Without a WAL there is no cluster ID, so a database is matched by its member IDs.
-        (None, members) => members.is_empty() || known.is_empty() || known.iter().any(|id| members.contains_key(id)),
-    };
-    found.iter().filter(belongs).collect()
 }
 
 pub fn cluster_id(found: &[&Assessment]) -> Option<ClusterId> {

@@ -13,6 +13,7 @@ use member::internal::assessment::{Assessment, Plan, unused_path};
 use member::internal::succession::Predecessor;
 use world::DynDisk;
 
+use super::directories::same_cluster;
 use super::{Options, Recover, SurvivingData, backup_check, build, choice, output_dir, report, steps, survivor};
 use crate::Failure;
 use crate::backup::{Catalog, Selection};
@@ -97,7 +98,7 @@ pub(crate) fn recover(
     let (survivors, output) = (survivor::examine(disk, request, options)?, output_dir(disk, request)?);
     let catalog = Catalog::open(crate::backup::open(url, logger)?)?;
     let (selection, download) = (catalog.select(Until::Newest)?, Download::beside(disk, &output)?);
-    let (history, ours) = (&selection.history, choice::same_cluster(disk, &survivors));
+    let (history, ours) = (&selection.history, same_cluster(disk, &survivors));
     let is_comparable = choice::cluster_id(&ours).is_none_or(|id| history.cluster() == Some(id.0));
     let reach_without = if is_comparable {
         Plan::select(&ours).map(|plan| plan.last.index)
@@ -181,7 +182,7 @@ fn ancestry(
     own: &Member,
     members: &mut cluster::State,
 ) -> Ancestry {
-    let (ours, cluster) = (choice::same_cluster(disk, survivors), history.cluster().map(ClusterId));
+    let (ours, cluster) = (same_cluster(disk, survivors), history.cluster().map(ClusterId));
     let (earlier, of_backup) = (choice::latest_members(&ours), Predecessor::new(cluster, own.id(), members));
     let dirs = survivors.iter().map(|found| found.overview.config.data_dir.as_path());
     let knows_all = earlier

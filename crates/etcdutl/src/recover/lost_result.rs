@@ -13,31 +13,30 @@ use member::internal::assessment::{Assessment, Plan, unused_path};
 use world::DynDisk;
 
 use super::choice::Choice;
+use super::directories::Directories;
 use super::refusals::only;
 use super::{Options, Recover, steps, token};
 use crate::Failure;
 use crate::print::shell_word;
 
-pub struct LostResult<'a> {
+pub struct LostResult {
     /// The ID that the earlier recovery, or a restore, gave to the WAL's member. The side files may be lost too.
     member: MemberId,
-    /// The directories of other clusters, among which may be the originals.
-    foreign: &'a [&'a Assessment],
 }
 
-impl<'a> LostResult<'a> {
+impl LostResult {
     /// `ours` have no usable database.
-    pub fn find(ours: &[&Assessment], foreign: &'a [&'a Assessment]) -> Option<LostResult<'a>> {
+    pub fn find(ours: &[&Assessment]) -> Option<LostResult> {
         let mut overviews = ours.iter().map(|found| &found.overview);
         let member = overviews.find(|found| found.log.is_restored && found.log.last.term > 1)?.member()?;
-        Some(LostResult { member, foreign })
+        Some(LostResult { member })
     }
 
-    /// The directories that produce the same result again, and the name of its member.
-    fn originals(&self, bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
+    /// The `foreign` directories that produce the same result again, and the name of its member.
+    fn originals<'a>(&self, foreign: &[&'a Assessment], bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
         let cluster = |found: &Assessment| found.overview.log.identity.map(|(cluster, _)| cluster);
-        self.foreign.iter().find_map(|first| {
-            let mut fellows = self.foreign.to_vec();
+        foreign.iter().find_map(|first| {
+            let mut fellows = foreign.to_vec();
             fellows.retain(|other| cluster(other).is_none() || cluster(other) == cluster(first));
             // The operator may also name a directory that the recovery did not have, and that reaches further.
             self.reproduce(&[first], bump_revision)
@@ -45,7 +44,7 @@ impl<'a> LostResult<'a> {
         })
     }
 
-    fn reproduce(&self, found: &[&'a Assessment], bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
+    fn reproduce<'a>(&self, found: &[&'a Assessment], bump_revision: u64) -> Option<(Vec<&'a Config>, String)> {
         let choice = Choice::new(Plan::select(found)?, found);
         let plan = &choice.plan;
         let repeated = |own: &Member| member_id(&own.peer_urls, &token(own, plan, bump_revision), None);
@@ -64,13 +63,13 @@ impl<'a> LostResult<'a> {
     pub fn refusal(
         &self,
         disk: &DynDisk,
-        ours: &[&Assessment],
+        directories: &Directories<'_>,
         request: &Recover,
         options: &Options,
         output: &Path,
-        report: &str,
     ) -> Option<Failure> {
-        let (originals, name) = self.originals(request.bump_revision)?;
+        let Directories { ours, foreign, report, .. } = directories;
+        let (originals, name) = self.originals(foreign, request.bump_revision)?;
         let name = shell_word(name);
         let base = unused_path(disk, &steps::with_suffix(output.components().as_path(), ".base"));
         let into_base = Recover {
@@ -93,13 +92,13 @@ impl<'a> LostResult<'a> {
     }
 
     /// What the operator must add for [`LostResult::refusal`].
-    pub fn hint(&self) -> String {
+    pub fn hint(has_foreign: bool) -> String {
         let mut text = "This cluster began with a restore or a recovery, and its WAL has the writes since. To keep them \
             after a recovery, give the same --bump-revision as then, and add --compare for every directory that it used. \
             The survivor's is now DATA-DIR.lost or DATA-DIR/member.lost, and a separate WAL is in WAL-DIR/lost \
             (--compare-wal-dir).\n"
             .to_owned();
-        if !self.foreign.is_empty() {
+        if has_foreign {
             text += "The other clusters' directories do not reproduce such a recovery with these flags. You can recover \
                      from one of those clusters alone, but that lacks this WAL's writes unless it is the later one.\n";
         }

@@ -6,6 +6,7 @@
 
 mod backup_check;
 mod choice;
+mod directories;
 mod divergence;
 pub(crate) mod from_backup;
 mod lost_result;
@@ -24,7 +25,7 @@ use member::internal::succession::Predecessor;
 use world::DynDisk;
 
 use self::backup_check::Verdict;
-use self::choice::{Choice, latest_members, same_cluster};
+use self::directories::Directories;
 use self::lost_result::LostResult;
 use crate::Failure;
 use crate::log::Logger;
@@ -98,24 +99,17 @@ pub fn recover(disk: &DynDisk, request: &Recover, logger: Logger) -> Result<Stri
 /// As [`recover`].
 pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger: Logger) -> Result<String, Failure> {
     let survivors = survivor::examine(disk, request, options)?;
-    let ours = same_cluster(disk, &survivors);
-    let choice = Plan::select(&ours).map(|plan| Choice::new(plan, &ours));
+    let directories = Directories::divide(disk, &survivors, request, options)?;
+    let Directories {
+        ours,
+        foreign,
+        choice,
+        state,
+        lost_result,
+        report,
+    } = &directories;
     let plan = choice.as_ref().map(|choice| &choice.plan);
-    let state = choice.as_ref().map_or_else(|| latest_members(&ours), Choice::all_members);
-    let report = report::directories(&survivors, &ours, &state);
-    let is_ours = |found: &Assessment| ours.iter().any(|own| std::ptr::eq(*own, found));
-    let foreign: Vec<&Assessment> = survivors.iter().filter(|found| !is_ours(found)).collect();
-    let lost_result = if plan.is_none() { LostResult::find(&ours, &foreign) } else { None };
-    // Without its database, the result of a recovery would seem to be behind its originals.
-    let compares_revisions = lost_result.is_none();
-    let later = survivor::later_cluster(disk, &survivors[0], &ours, &foreign, &state, compares_revisions);
-    if let Some((later, reason)) = later {
-        return Err(refusals::later_cluster(later, reason, &foreign, request, options, &report));
-    }
-    if let Some(reason) = choice.as_ref().and_then(|choice| divergence::find(disk, &ours, choice)) {
-        return Err(refusals::divergent(disk, &reason, &ours, request, options, &report));
-    }
-    let backup = backup_check::compare(disk, &ours, choice.as_ref(), options);
+    let backup = backup_check::compare(disk, ours, choice.as_ref(), options);
     let ignored = if foreign.is_empty() { "" } else { IGNORED };
     let has_rivals = backup.verdict != Verdict::NothingLater || !foreign.is_empty();
     let offers_restore =
@@ -125,17 +119,17 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         && !offers_restore
     {
         let report = format!("{report}{ignored}{}", backup.text);
-        return Err(refusals::intact_quorum(choice, &ours, has_rivals, &report));
+        return Err(refusals::intact_quorum(choice, ours, has_rivals, &report));
     }
     let former = survivors[0].overview.former_member();
     let own = match &options.name {
         Some(name) => state.members.values().chain(&former).find(|member| member.name == *name),
-        None => recovered_member(&ours, plan, &state, former.as_ref()),
+        None => recovered_member(ours, plan, state, former.as_ref()),
     };
     let output = output_dir(disk, request)?;
     let wal_dir = survivor::separate_wal(&survivors[0].overview.config);
     let commands = || steps::file_commands(disk, &request.data_dir, wal_dir.as_deref(), &output);
-    let damaged = choice::further_but_damaged(&ours, plan);
+    let damaged = choice::further_but_damaged(ours, plan);
     if offers_restore {
         let offer = restore_offer::Offer {
             command: refusals::command(
@@ -152,20 +146,20 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
             damaged: damaged.as_ref(),
             last_written: plan.and_then(|plan| report::last_written(disk, plan)),
         };
-        return Err(offer.refusal(&backup, &(report + &report::missing_wals(&survivors))));
+        return Err(offer.refusal(&backup, &(report.clone() + &report::missing_wals(&survivors))));
     }
-    if let Some(refusal) = lost_result
-        .as_ref()
-        .and_then(|lost| lost.refusal(disk, &ours, request, options, &output, &report))
-    {
-        return Err(refusal);
+    let mut report = report.clone();
+    if let Some(lost) = lost_result {
+        if let Some(refusal) = lost.refusal(disk, &directories, request, options, &output) {
+            return Err(refusal);
+        }
+        report += &LostResult::hint(!foreign.is_empty());
     }
-    let report = report + &lost_result.as_ref().map_or(String::new(), LostResult::hint);
     if let Some(damaged) = damaged {
-        let again = refusals::after_acceptance(disk, &damaged, &ours, request, options);
+        let again = refusals::after_acceptance(disk, &damaged, ours, request, options);
         return Err(refusals::damaged_database(&damaged, plan, &again, &report));
     }
-    let Some(choice) = &choice else {
+    let Some(choice) = choice else {
         return Err(refusals::nothing_left(&report, &backup.text));
     };
     let Some(own) = own else {
@@ -183,7 +177,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         let surviving_data = SurvivingData {
             plan: choice.plan.clone(),
             origin: backup.origin,
-            ancestry: Ancestry::read(disk, Predecessor::new(choice::cluster_id(&ours), own.id(), &state), dirs),
+            ancestry: Ancestry::read(disk, Predecessor::new(choice::cluster_id(ours), own.id(), state), dirs),
         };
         build(disk, surviving_data, own, &output, request.bump_revision, logger)?
     };
@@ -193,7 +187,7 @@ pub fn recover_with(disk: &DynDisk, request: &Recover, options: &Options, logger
         report::loss(disk, choice, has_rivals),
         backup.text,
         report::warnings(&survivors, &choice.plan, own, options),
-        steps::describe(&commands(), own, &state)
+        steps::describe(&commands(), own, state)
     ))
 }
 
@@ -223,7 +217,8 @@ fn alone(own: &Member) -> (&str, String) {
     (name, pairs.join(","))
 }
 
-/// The member's ID is derived from this, so two results have the same one only if their keys and revisions are equal.
+/// The member's ID is derived from this, so two results have the same one only if they begin with equal keys and
+/// revisions.
 fn token(own: &Member, plan: &Plan, bump_revision: u64) -> String {
     format!("recovered-{}-{}-{}-{bump_revision}", own.id, plan.last.term, plan.last.index)
 }

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
-use member::cluster::State;
 use member::internal::assessment::{Assessment, unused_path};
-use member::internal::succession::{Files, Lineage, Predecessor};
+use member::internal::succession::{Files, Lineage};
 use prost::Message;
 use world::DynDisk;
 
-use super::{Options, Recover, choice, refusals, steps};
+use super::{Options, Recover, refusals, steps};
 use crate::print::shell_word;
 use crate::{Failure, files};
 
@@ -77,39 +76,8 @@ fn assess(disk: &DynDisk, dir: &Path, wal_dir: Option<PathBuf>) -> Result<Assess
     Assessment::read(disk, &config).map_err(failure)
 }
 
-/// A `foreign` directory whose cluster may have replaced that of `ours`, and the reason. `first` is the `--data-dir`.
-pub fn later_cluster<'a>(
-    disk: &DynDisk,
-    first: &Assessment,
-    ours: &[&Assessment],
-    foreign: &[&'a Assessment],
-    state: &State,
-    compares_revisions: bool,
-) -> Option<(&'a Assessment, &'static str)> {
-    let cluster = choice::cluster_id(ours);
-    if let Some(successor) = foreign.iter().find(|found| succeeds(disk, found, cluster, state)) {
-        return Some((successor, "was already recovered from this cluster"));
-    }
-    // A member that was added after a recovery has no lineage, and neither has a restored one.
-    let revision = |found: &Assessment| found.database.as_ref().map_or(0, |base| base.revision);
-    let is_ahead = |found: &Assessment| compares_revisions && ours.iter().all(|own| revision(own) < revision(found));
-    let later = foreign.iter().find(|found| std::ptr::eq(**found, first) || is_ahead(found))?;
-    Some((later, "belongs to another cluster, which may be the later one"))
-}
-
 pub fn lineage(disk: &DynDisk, found: &Assessment) -> Option<Lineage> {
     Files::new(disk, &found.overview.config.member_dir()).lineage().ok()?
-}
-
-/// Whether this directory of another cluster was recovered from `cluster`, and may have had a leader since.
-fn succeeds(disk: &DynDisk, found: &Assessment, cluster: Option<ClusterId>, state: &State) -> bool {
-    let log = &found.overview.log;
-    let Some(lineage) = lineage(disk, found) else { return false };
-    let is_predecessor = |it: &Predecessor| match it.cluster.zip(cluster) {
-        Some((recorded, cluster)) => recorded == cluster.0,
-        None => state.members.contains_key(&it.member),
-    };
-    (log.last.term > 1 || !log.has_end) && lineage.predecessors.iter().any(is_predecessor)
 }
 
 /// A forced member keeps its cluster ID and its backup state, but not its predecessor's later entries.

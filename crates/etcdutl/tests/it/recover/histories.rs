@@ -262,6 +262,10 @@ fn two_results_of_the_same_recovery_that_have_run_are_different_clusters() {
     }
     cluster.voters = 1;
     cluster.put(3, 2);
+    assert_refused(
+        cluster.recover(&[4, 3]),
+        &["m3 belongs to another cluster, which may be the later one"],
+    );
     cluster.put(4, 5);
     assert_refused(cluster.recover(&[3, 4]), &["m4: belongs to another cluster"]);
 }
