@@ -37,6 +37,7 @@ const TESTS: &[(&str, fn())] = named![
     replaces_a_member,
     members::prune_and_replace_rely_on_no_voter_that_is_down,
     members::replace_promotes_no_learner_that_is_down,
+    members::a_member_that_alone_was_restored_returns_by_the_printed_command,
     members::ok_to_stop_takes_the_list_of_a_current_member,
     a_promotion_with_only_a_certificate_finds_the_leader,
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits,

@@ -251,8 +251,30 @@ fn separate_servers_with_one_id_are_critical() {
     let diagnosis = examine(&a, &[&b.endpoint, &c.endpoint]);
     assert_eq!(severity(&diagnosis, "servers-share-id"), Some("critical"), "{diagnosis}");
     let evidence = diagnosis["findings"][0]["evidence"].as_str().unwrap();
-    assert!([a, b, c].iter().all(|member| evidence.contains(&member.endpoint)), "{evidence}");
+    assert!([&a, &b, &c].iter().all(|member| evidence.contains(&member.endpoint)), "{evidence}");
     assert!(diagnosis["failuresTolerated"].is_null(), "{diagnosis}");
+
+    // The operator's shell names all endpoints, and the advice must still save one server's data.
+    assert_eq!(run(&b, &["put", "only-at-b", "value"]).0, Some(0));
+    let advice = diagnosis["findings"][0]["advice"].as_str().unwrap();
+    let command = advice
+        .split('`')
+        .nth(1)
+        .unwrap()
+        .replace("URL", &b.endpoint)
+        .replace("FILE", "b.db");
+    std::os::unix::fs::symlink(std::env::current_exe().unwrap(), dir.path().join("etcdctl")).unwrap();
+    let saved = std::process::Command::new("/bin/sh")
+        .args(["-c", &command])
+        .current_dir(&dir)
+        .env("PATH", dir.path())
+        .env(super::AS_ETCDCTL, "1")
+        .env("ETCDCTL_ENDPOINTS", format!("{},{}", a.endpoint, c.endpoint))
+        .output()
+        .unwrap();
+    assert!(saved.status.success(), "{command}: {saved:?}");
+    let snapshot = std::fs::read(dir.path().join("b.db")).unwrap();
+    assert!(snapshot.windows(9).any(|bytes| bytes == b"only-at-b"));
 }
 
 fn separate_servers_that_advertise_one_url_are_critical() {

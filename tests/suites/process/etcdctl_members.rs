@@ -1,14 +1,17 @@
 //! The changes that `etcdctl member prune` and `member replace` refuse, although the cluster would accept them,
-//! and the member list on which `member ok-to-stop` relies.
+//! the advice to run `member replace`, and the member list on which `member ok-to-stop` relies.
+
+use std::io::{BufRead as _, BufReader};
 
 use api::pb::etcdserverpb as pb;
 
+use super::begin;
 use super::diagnose::run;
 use testkit::cluster::{Cluster, ConfigStyle, MEMBER_ADD, MEMBER_REMOVE, configure, flags, named_spec};
 use testkit::member::{Member, MemberSpec};
 use testkit::ports::free_port;
 use testkit::requests::{gofail, http};
-use testkit::wait::{ensure, until, wait_for_log};
+use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
 
 fn peer_url(spec: &MemberSpec) -> String {
     format!("http://127.0.0.1:{}", spec.peer_port)
@@ -72,6 +75,55 @@ pub async fn replace_promotes_no_learner_that_is_down() {
     wait_for_active_peers(&member, 0).await;
     let command = format!("member replace default --peer-urls={url} --dry-run --command-timeout=2s");
     assert_refused(&member, &command, "is down");
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn a_member_that_alone_was_restored_returns_by_the_printed_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[("initial-cluster-token", "token")]);
+    cluster.put(0, "key", "saved").await;
+    let (snapshot, data) = (dir.path().join("snapshot.db"), cluster.specs[0].data.clone());
+    let save = ["snapshot", "save", snapshot.to_str().unwrap()];
+    assert_eq!(run(cluster.members[0].as_ref().unwrap(), &save).0, Some(0));
+    cluster.kill(0);
+    cluster.put(1, "key", "later").await;
+    std::fs::remove_dir_all(&data).unwrap();
+    let initial = [0, 1, 2].map(|index| format!("m{index}={}", peer_url(&cluster.specs[index])));
+    let restore = etcdutl::restore::Restore {
+        snapshot,
+        until: etcdutl::restore::Until::Newest,
+        name: "m0".to_owned(),
+        data_dir: Some(data.clone()),
+        wal_dir: None,
+        initial_cluster: initial.join(","),
+        initial_cluster_token: "token".to_owned(),
+        initial_advertise_peer_urls: peer_url(&cluster.specs[0]),
+        skip_hash_check: false,
+        bump_revision: 0,
+        mark_compacted: false,
+    };
+    let disk: world::DynDisk = std::sync::Arc::new(world::os::OsDisk::default());
+    etcdutl::restore::restore(&disk, &restore, etcdutl::log::nowhere).unwrap();
+    assert!(!cluster.specs[0].spawn().wait_for_exit(WAIT_TIMEOUT).success());
+
+    let log = cluster.log(0);
+    let command = log
+        .split_once("run `etcdctl ")
+        .and_then(|(_, rest)| rest.split('`').next())
+        .expect(&log);
+    std::fs::rename(&data, dir.path().join("aside")).unwrap();
+    let mut replace = begin(cluster.members[1].as_ref().unwrap(), &command.split(' ').collect::<Vec<_>>());
+    let mut printed = BufReader::new(replace.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut setting = |name: &str| {
+        let value = printed.find_map(|line| Some(line.strip_prefix(name)?.trim_matches('"').to_owned()));
+        value.expect(name)
+    };
+    let (initial, state) = (setting("ETCD_INITIAL_CLUSTER="), setting("ETCD_INITIAL_CLUSTER_STATE="));
+    let flags = flags(0, &cluster.specs[0], "http", &initial, &state);
+    configure(&mut cluster.specs[0], dir.path(), 0, &flags, ConfigStyle::Equals);
+    cluster.restart(0);
+    assert!(replace.wait().unwrap().success(), "{:?}", printed.collect::<Vec<_>>());
+    assert_eq!(cluster.get(0, "key", false).await.as_deref(), Some("later"));
 }
 
 #[tokio::main(flavor = "current_thread")]
