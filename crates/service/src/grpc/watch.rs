@@ -235,10 +235,10 @@ async fn poll(
             let has_long_lookup = stream.has_long_lookup();
             let (store, stream, header, out) = (node.store().clone(), stream.clone(), *header, polled_so_far.clone());
             let poll = move || stream.poll(&store, &header, &mut out.lock());
-            let polled = if has_long_lookup {
+            let polled = if is_behind {
+                node.read_history(caller.client(), has_long_lookup, poll).await?
+            } else if has_long_lookup {
                 node.read_previous_values(caller.client(), poll).await?
-            } else if is_behind {
-                node.read_long(caller.client(), poll).await?
             } else {
                 node.read_cold(caller.client(), poll).await?
             };

@@ -27,16 +27,16 @@ impl ColdPools {
             previous_values: Pool::start("disk-watch", LONG_READ_THREADS, false),
         }
     }
+}
 
-    /// The same request would succeed with a warm cache, so a full queue delays it instead of rejecting it.
-    async fn run_short<T: Send + 'static>(
-        &self,
-        client: Client,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Status> {
-        self.short.room_for(client).await;
-        self.short.run(client, read).await
-    }
+/// The same request would succeed with a warm cache, so a full queue delays it instead of rejecting it.
+async fn run_with_room<T: Send + 'static>(
+    pool: &Pool,
+    client: Client,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    pool.room_for(client).await;
+    pool.run(client, read).await
 }
 
 impl Node {
@@ -46,7 +46,7 @@ impl Node {
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        self.cold_pools.run_short(client, read).await
+        run_with_room(&self.cold_pools.short, client, read).await
     }
 
     /// For a watch that has met a cold page among the previous values of many events.
@@ -55,9 +55,21 @@ impl Node {
         client: Client,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let pool = &self.cold_pools.previous_values;
-        pool.room_for(client).await;
-        pool.run(client, read).await
+        run_with_room(&self.cold_pools.previous_values, client, read).await
+    }
+
+    /// Like [`Node::read_long`], for a lagging watch. It waits for room in the pools, because an error ends its stream.
+    pub(crate) async fn read_history<T: Send + 'static>(
+        &self,
+        client: Client,
+        has_long_lookup: bool,
+        read: impl Fn() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        match run_with_room(&self.pools.reads, client, move || if_cached(&read).ok_or(read)).await? {
+            Ok(result) => Ok(result),
+            Err(read) if has_long_lookup => self.read_previous_values(client, read).await,
+            Err(read) => run_with_room(&self.cold_pools.long, client, read).await,
+        }
     }
 
     /// Runs a short read on this thread, unless it needs the disk.
@@ -96,7 +108,8 @@ mod tests {
     #[tokio::test]
     async fn a_burst_of_short_reads_waits_for_a_slow_disk() {
         let (pools, disk) = (ColdPools::start(), Arc::new(OnceLock::new()));
-        let read = |disk: Arc<OnceLock<()>>| Box::pin(pools.run_short(Client::Connection(1), move || *disk.wait()));
+        let client = Client::Connection(1);
+        let read = |disk: Arc<OnceLock<()>>| Box::pin(run_with_room(&pools.short, client, move || *disk.wait()));
         let mut reads: Vec<_> = std::iter::repeat_n(disk.clone(), 8000).map(read).collect();
         assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
         disk.set(()).unwrap();
