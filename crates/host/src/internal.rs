@@ -5,6 +5,8 @@ use std::io;
 pub use world::internal::cold::mark_event_loop;
 pub use world::internal::survive_read_errors;
 
+pub use crate::sizing::available_memory;
+
 /// Asks systemd to wait at least this much longer for the startup. Returns as [`crate::notify_ready`].
 ///
 /// # Errors

@@ -71,6 +71,19 @@ pub fn memory_limit() -> Option<u64> {
     *MEMORY_LIMIT
 }
 
+/// The memory that the host has available now, or the cgroup's limit if that is lower.
+pub fn available_memory() -> Option<u64> {
+    let table = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let kib = |line: &str| line.strip_prefix("MemAvailable:")?.strip_suffix("kB")?.trim().parse::<u64>().ok();
+    table
+        .lines()
+        .find_map(kib)
+        .map(|kib| kib << 10)
+        .into_iter()
+        .chain(memory_limit())
+        .min()
+}
+
 /// Scales a default budget to the cgroup's memory limit.
 pub fn memory_budget(default: u64) -> u64 {
     scale(default, memory_limit())

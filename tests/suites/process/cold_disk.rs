@@ -5,6 +5,7 @@ use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
 use http2::client::Client;
+use http2::{MessageReceiver, MessageSender};
 use prost::Message;
 use testkit::cluster::{PUT, RANGE};
 use testkit::member::{Member, MemberSpec};
@@ -30,14 +31,19 @@ async fn put(client: &Client, number: usize) -> pb::PutResponse {
 
 /// The bytes that the threads whose names begin with one of these have read from the disk.
 fn read_by(member: &Member, names: &[&str]) -> usize {
+    sum_over_threads(member, names, "io", "read_bytes:")
+}
+
+fn sum_over_threads(member: &Member, names: &[&str], file: &str, counter: &str) -> usize {
     let threads = fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
     let read = |thread: fs::DirEntry| {
         let name = fs::read_to_string(thread.path().join("comm")).ok()?;
         names.iter().find(|prefix| name.starts_with(**prefix))?;
-        let counts = fs::read_to_string(thread.path().join("io")).ok()?;
+        let counts = fs::read_to_string(thread.path().join(file)).ok()?;
         counts
             .lines()
-            .find_map(|line| line.strip_prefix("read_bytes: "))?
+            .find_map(|line| line.strip_prefix(counter))?
+            .trim()
             .parse::<usize>()
             .ok()
     };
@@ -55,6 +61,10 @@ async fn fill_and_evict(client: &Client, data: &Path) {
         physical: true,
     };
     let _: pb::CompactionResponse = call(client, COMPACT, &request).await.unwrap();
+    evict(data);
+}
+
+fn evict(data: &Path) {
     let database = world::os::OsDisk::default().open(&data.join("member/snap/db"), OpenMode::Read);
     database.unwrap().evict();
 }
@@ -92,12 +102,98 @@ async fn event_loops_leave_cold_values_to_other_threads() {
     );
 }
 
+#[tokio::test]
+#[ignore = "long"]
+async fn a_large_database_is_read_into_memory_after_a_reboot() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let spec = MemberSpec::new(dir.path());
+    let member = spec.start();
+    let client = connect(&member.endpoint).await.unwrap();
+    let large = |number: usize| pb::PutRequest {
+        key: format!("{number:04}").into(),
+        value: vec![1; 1 << 20].into(),
+        ..Default::default()
+    };
+    for number in 0..65 {
+        let _: pb::PutResponse = call(&client, PUT, &large(number)).await.unwrap();
+    }
+    member.terminate();
+    evict(&spec.data);
+
+    let member = spec.start();
+    wait_for_log(&member, "read the database into the page cache", 1).await;
+    let client = connect(&member.endpoint).await.unwrap();
+    for number in (0..65).rev() {
+        let request = pb::RangeRequest {
+            key: large(number).key,
+            ..Default::default()
+        };
+        let _: pb::RangeResponse = call(&client, RANGE, &request).await.unwrap();
+    }
+    assert!(read_by(&member, &["scrub"]) > 60 << 20 && read_by(&member, &["disk"]) < 1 << 20);
+}
+
 fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest {
         key: "0".into(),
         range_end: "1".into(),
         prev_kv,
     }
+}
+
+/// Opens a stream with this many watchers of all keys and their previous values.
+async fn watch_all(client: &Client, start_revision: i64, watchers: usize) -> (MessageSender, MessageReceiver) {
+    let (requests, responses) = client.stream(client::path::WATCH, &http2::Metadata::new(), None).unwrap();
+    let create = pb::WatchCreateRequest {
+        key: "0".into(),
+        range_end: "1".into(),
+        start_revision,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    let request = pb::WatchRequest { request_union };
+    for _ in 0..watchers {
+        requests.send(http2::Encoded::message(&request)).await.unwrap();
+    }
+    (requests, responses)
+}
+
+async fn receive_events(responses: &mut MessageReceiver, mut count: usize) {
+    while count > 0 {
+        count -= pb::WatchResponse::decode(responses.message().await.unwrap().unwrap())
+            .unwrap()
+            .events
+            .len();
+    }
+}
+
+#[tokio::test]
+async fn a_burst_of_lagging_streams_on_one_connection_ends_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let client = connect(&member.endpoint).await.unwrap();
+    put(&client, 0).await;
+    let resume = async |_| receive_events(&mut watch_all(&client, 1, 1).await.1, 1).await;
+    futures_util::future::join_all((0..12_000).map(resume)).await;
+}
+
+#[tokio::test]
+async fn a_lagging_watch_of_cached_values_needs_no_thread_that_waits_for_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]).start();
+    let client = connect(&member.endpoint).await.unwrap();
+    let request = pb::PutRequest {
+        key: "0".into(),
+        ..Default::default()
+    };
+    let puts = (0..2000).map(|_| call::<pb::PutResponse>(&client, PUT, &request));
+    futures_util::future::try_join_all(puts).await.unwrap();
+    let wakeups = || sum_over_threads(&member, &["disk-watch"], "status", "voluntary_ctxt_switches:");
+    let before = wakeups();
+    let (_requests, mut responses) = watch_all(&client, 1, 100).await;
+    receive_events(&mut responses, 100 * 2000).await;
+    assert_eq!(wakeups(), before);
 }
 
 #[tokio::test]
@@ -107,18 +203,7 @@ async fn the_previous_values_of_a_large_deletion_occupy_no_thread_of_gets_or_lis
     let member = spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     fill_and_evict(&client, &spec.data).await;
-    let (requests, mut responses) = client.stream(client::path::WATCH, &http2::Metadata::new(), None).unwrap();
-    let create = pb::WatchCreateRequest {
-        key: "0".into(),
-        range_end: "1".into(),
-        prev_kv: true,
-        ..Default::default()
-    };
-    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
-    requests
-        .send(http2::Encoded::message(&pb::WatchRequest { request_union }))
-        .await
-        .unwrap();
+    let (_requests, mut responses) = watch_all(&client, 0, 1).await;
     responses.message().await.unwrap().unwrap();
 
     let _: pb::DeleteRangeResponse = call(&client, DELETE, &delete_all(false)).await.unwrap();

@@ -11,6 +11,7 @@ mod compact;
 mod defrag;
 mod heartbeats;
 mod log;
+mod preload;
 mod raft;
 mod record;
 pub(crate) mod scrub;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Sender, bounded, never, select};
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded, never, select};
 use member::internal::budget::Urgency;
 use member::maintenance::scrub::{Progress, Scrub};
 use telemetry::log::{self, field};
 
-use super::Settings;
+use super::{Settings, preload};
 use crate::node::Node;
 use crate::queues::spawn;
 
@@ -19,14 +19,20 @@ const MIN_PAUSE_FACTOR: u32 = 9;
 const FIRST_PASS_RETRY: Duration = Duration::from_secs(60);
 
 /// `interval` is the pause before each pass, unless a reader of the WAL requests one. If startup did not scan the
-/// database, one pass begins at once, even without an interval, and takes up to half of the time: it also fills the
-/// page cache. The thread exits when the sender is dropped.
+/// database, the thread preloads it, and then begins one pass, even without an interval, that takes up to half of the
+/// time. The thread exits when the sender is dropped.
 pub(crate) fn start(node: Arc<Node>, settings: &Settings, interval: Option<Duration>) -> Option<Sender<()>> {
     let mut first_pass = node.backend().is_unscanned().then(Instant::now);
     let mut pause = first_pass.map(|_| Duration::ZERO).or(interval)?;
     let (running, stopped) = bounded(0);
     let mut scrub = Scrub::new(&settings.disk, &settings.snap_dir, &settings.wal_dir);
+    let (disk, database) = (settings.disk.clone(), settings.snap_dir.join("db"));
     spawn("scrub", move || {
+        if first_pass.is_some() {
+            preload::run(&disk, &database, |step| {
+                stopped.recv_timeout(node.pause_after(step, Urgency::Hurried)) == Err(RecvTimeoutError::Timeout)
+            });
+        }
         let mut is_in_pass = false;
         loop {
             // A request during a pass waits for the next one, because this one may have passed the WAL.
