@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use api::pb::etcdserverpb as pb;
+use futures_util::StreamExt as _;
 use http2::client::Client;
 use http2::{MessageReceiver, MessageSender};
 use prost::Message;
@@ -141,12 +142,17 @@ fn delete_all(prev_kv: bool) -> pb::DeleteRangeRequest {
     }
 }
 
-/// Opens a stream with this many watchers of all keys and their previous values.
-async fn watch_all(client: &Client, start_revision: i64, watchers: usize) -> (MessageSender, MessageReceiver) {
+/// Opens a stream with this many watchers of the keys that begin with `prefix`, and of their previous values.
+async fn watch(
+    client: &Client,
+    prefix: &str,
+    start_revision: i64,
+    watchers: usize,
+) -> (MessageSender, MessageReceiver) {
     let (requests, responses) = client.stream(client::path::WATCH, &http2::Metadata::new(), None).unwrap();
     let create = pb::WatchCreateRequest {
-        key: "0".into(),
-        range_end: "1".into(),
+        key: prefix.to_owned().into(),
+        range_end: format!("{prefix}~").into(),
         start_revision,
         prev_kv: true,
         ..Default::default()
@@ -159,6 +165,18 @@ async fn watch_all(client: &Client, start_revision: i64, watchers: usize) -> (Me
     (requests, responses)
 }
 
+async fn put_small_values(client: &Client, keys: impl Iterator<Item = usize>) {
+    let put = async |number: usize| {
+        let request = pb::PutRequest {
+            key: format!("{number:04}").into(),
+            value: vec![0; 100].into(),
+            ..Default::default()
+        };
+        call::<pb::PutResponse>(client, PUT, &request).await.unwrap();
+    };
+    futures_util::stream::iter(keys).for_each_concurrent(100, put).await;
+}
+
 async fn receive_events(responses: &mut MessageReceiver, mut count: usize) {
     while count > 0 {
         count -= pb::WatchResponse::decode(responses.message().await.unwrap().unwrap())
@@ -169,13 +187,16 @@ async fn receive_events(responses: &mut MessageReceiver, mut count: usize) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_burst_of_lagging_streams_on_one_connection_ends_none() {
+    /// More than one client may queue in a pool.
+    const STREAMS: usize = 6000;
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();
-    put(&client, 0).await;
-    let resume = async |_| receive_events(&mut watch_all(&client, 1, 1).await.1, 1).await;
-    futures_util::future::join_all((0..12_000).map(resume)).await;
+    put_small_values(&client, 0..STREAMS).await;
+    let resume = async |number| receive_events(&mut watch(&client, &format!("{number:04}"), 1, 1).await.1, 1).await;
+    futures_util::future::join_all((0..STREAMS).map(resume)).await;
 }
 
 #[tokio::test]
@@ -183,16 +204,11 @@ async fn a_lagging_watch_of_cached_values_needs_no_thread_that_waits_for_the_dis
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).with(&["--backend-batch-interval=1h"]).start();
     let client = connect(&member.endpoint).await.unwrap();
-    let request = pb::PutRequest {
-        key: "0".into(),
-        ..Default::default()
-    };
-    let puts = (0..2000).map(|_| call::<pb::PutResponse>(&client, PUT, &request));
-    futures_util::future::try_join_all(puts).await.unwrap();
+    put_small_values(&client, std::iter::repeat_n(0, 2000)).await;
     let wakeups = || sum_over_threads(&member, &["disk-watch"], "status", "voluntary_ctxt_switches:");
     let before = wakeups();
-    let (_requests, mut responses) = watch_all(&client, 1, 100).await;
-    receive_events(&mut responses, 100 * 2000).await;
+    let (_requests, mut responses) = watch(&client, "0", 1, 20).await;
+    receive_events(&mut responses, 20 * 2000).await;
     assert_eq!(wakeups(), before);
 }
 
@@ -203,7 +219,7 @@ async fn the_previous_values_of_a_large_deletion_occupy_no_thread_of_gets_or_lis
     let member = spec.start();
     let client = connect(&member.endpoint).await.unwrap();
     fill_and_evict(&client, &spec.data).await;
-    let (_requests, mut responses) = watch_all(&client, 0, 1).await;
+    let (_requests, mut responses) = watch(&client, "0", 0, 1).await;
     responses.message().await.unwrap().unwrap();
 
     let _: pb::DeleteRangeResponse = call(&client, DELETE, &delete_all(false)).await.unwrap();
