@@ -50,12 +50,13 @@ SMALL_HOST_FIGURES = [
     "p99 write during compactions (ms)",
     "p99 wait for the watch cache (ms)",
     "start of an API server (s)",
+    "failed starts of an API server",
     "longest compaction (s)",
     "largest database (MB)",
     "peak anonymous memory (MiB)",
 ]
-# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms.
-SMALL_HOST = [("etcd", 350), ("Quorate", 7000)]
+# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms, and a size at which API servers start.
+SMALL_HOST = [("etcd", 350), ("Quorate", 3500), ("Quorate", 7000)]
 # The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
 LARGEST_PACE = 60
 # The runs of the sizing table, and the share of the requests that each sends.
