@@ -55,7 +55,8 @@ SMALL_HOST_FIGURES = [
     "largest database (MB)",
     "peak anonymous memory (MiB)",
 ]
-# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms, and a size at which API servers start.
+# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms.
+# At 3,500 nodes, an API server also starts within the time limit.
 SMALL_HOST = [("etcd", 350), ("Quorate", 3500), ("Quorate", 7000)]
 # The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
 LARGEST_PACE = 60
