@@ -114,6 +114,8 @@ func throttle(c *cluster) {
 	group = filepath.Join(group, filepath.Base(c.Dir))
 	check(os.Mkdir(group, 0o755))
 	c.cgroup = group
+	// The default leaves the member 30 ms of CPU time, in which an unoptimized build on a slow machine cannot respond.
+	c.arguments = append(c.arguments, "--command-timeout=10s")
 	check(os.WriteFile(filepath.Join(group, file), []byte(limit), 0))
 	check(os.WriteFile(filepath.Join(group, "cgroup.procs"), fmt.Append(nil, c.victim.PID()), 0))
 	c.every(0, func() { c.victim.client.Get(c.ctx, "key", clientv3.WithSerializable()) })
