@@ -3,7 +3,7 @@
 
 mod delalloc;
 pub(crate) mod kill_timer;
-mod page_cache;
+pub(crate) mod page_cache;
 pub(crate) mod read_errors;
 mod residency;
 
@@ -395,9 +395,8 @@ impl Map for OsMap {
     }
 
     fn read_ahead(&self, bytes: Range<usize>) {
+        use page_cache::CHUNK_BYTES;
         use rustix::mm::{Advice, madvise};
-        // Linux limits each call to its readahead size, and this is the default.
-        const CHUNK_BYTES: usize = 128 << 10;
         let (start, end) = (bytes.start - bytes.start % rustix::param::page_size(), bytes.end.min(self.len));
         for at in (start..end).step_by(CHUNK_BYTES) {
             // SAFETY: the range is inside the mapping, and the advice changes no content. A failure only costs speed.

@@ -2,19 +2,15 @@
 //! would otherwise make one disk request for each key.
 
 use std::io;
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Advice, fadvise};
 use telemetry::log::{self, field};
-use world::{DiskFile, DynDisk, OpenMode};
+use world::internal::load_into_cache;
+use world::{DynDisk, OpenMode};
 
 /// In flight at once. Less would lose the disk to a cold list, and more would delay the WAL's syncs.
 const STEP_BYTES: u64 = 4 << 20;
-/// Linux cuts each request to read ahead down to the device's limit, which is at least this by default.
-const CHUNK_BYTES: u64 = 128 << 10;
 
 /// `pause` gets the duration of each step, and returns whether to continue.
 pub(super) fn run(disk: &DynDisk, path: &Path, pause: impl FnMut(Duration) -> bool) {
@@ -28,14 +24,19 @@ pub(super) fn run(disk: &DynDisk, path: &Path, pause: impl FnMut(Duration) -> bo
 }
 
 fn load(disk: &DynDisk, path: &Path, mut pause: impl FnMut(Duration) -> bool) -> io::Result<bool> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let len = file.len()?;
-    if !fits(len, host::internal::available_memory()) {
+    let len = disk.open(path, OpenMode::Read)?.len()?;
+    let memory = host::internal::available_memory();
+    if !fits(len, memory) {
+        log::info(
+            "the database is too large for the page cache, so it is read on demand",
+            &[field("database-bytes", len), field("available-memory-bytes", memory.unwrap_or(0))],
+        );
         return Ok(false);
     }
     for start in (0..len).step_by(STEP_BYTES as usize) {
         let began = Instant::now();
-        read(&*file, start..len.min(start + STEP_BYTES))?;
+        // An open file would keep the space of a database that a snapshot has replaced.
+        load_into_cache(&*disk.open(path, OpenMode::Read)?, start..len.min(start + STEP_BYTES))?;
         if !pause(began.elapsed()) {
             return Ok(false);
         }
@@ -46,16 +47,6 @@ fn load(disk: &DynDisk, path: &Path, mut pause: impl FnMut(Duration) -> bool) ->
 /// The rest is for the key index, the responses and the WAL.
 fn fits(len: u64, memory: Option<u64>) -> bool {
     memory.is_some_and(|memory| len <= memory / 4 * 3)
-}
-
-fn read(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let descriptor = file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
-    let mut chunks = range.clone().step_by(CHUNK_BYTES as usize);
-    for start in chunks.clone() {
-        fadvise(descriptor, start, NonZeroU64::new(range.end - start), Advice::WillNeed)?;
-    }
-    // Reading one byte of each chunk waits for its request, and copies nothing else.
-    chunks.try_for_each(|start| file.read_at(&mut [0], range.end.min(start + CHUNK_BYTES) - 1).map(drop))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! Evicts parts of a file from the page cache, or locks a whole file there.
+//! Loads parts of a file into the page cache, evicts them, or locks a whole file there.
 
 use std::fs::File;
+use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -9,10 +10,26 @@ use rustix::fs::{Advice, fadvise};
 use rustix::mm::{MapFlags, ProtFlags, mlock, mmap, munmap};
 
 use super::OsMap;
-use crate::Map;
+use crate::{DiskFile, Map};
 
 /// The largest folio of any supported kernel: a huge page with base pages of 64 KiB.
 const MAX_FOLIO_BYTES: u64 = 512 << 20;
+/// Linux cuts each request to read ahead down to the device's limit, which is at least this by default.
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
+
+/// Unlike [`Map::read_ahead`], this waits for the disk, and needs no map, which `--memory-mlock` would lock.
+///
+/// # Errors
+/// The file is not a real one, or cannot be read.
+pub fn load_into_cache(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+    let descriptor = file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
+    let mut chunks = range.clone().step_by(CHUNK_BYTES);
+    for start in chunks.clone() {
+        fadvise(descriptor, start, NonZeroU64::new(range.end - start), Advice::WillNeed)?;
+    }
+    // Reading one byte of each chunk waits for its request, and copies nothing else.
+    chunks.try_for_each(|start| file.read_at(&mut [0], range.end.min(start + CHUNK_BYTES as u64) - 1).map(drop))
+}
 
 /// Returns whether the range is known to have left the cache. Linux silently keeps a large folio that the range covers
 /// only in part, so the range is rounded outward until it is gone.
