@@ -8,9 +8,10 @@ use crate::auto_join::{configured, wait_for_line, wait_for_voters};
 use crate::client_failover::client_of;
 
 async fn with_a_key(dir: &std::path::Path) -> Cluster {
-    let cluster = Cluster::start_with(dir, None, &[("strict-bootstrap", "true")]);
+    // After a kill, only the WAL shows that the members have run.
+    let cluster = Cluster::start_with(dir, None, &[("strict-bootstrap", "true"), ("backend-batch-interval", "1h")]);
     wait_for_voters(&cluster, 3, 0).await;
-    cluster.put(0, "key", "value").await;
+    cluster.put(2, "key", "value").await;
     cluster
 }
 
@@ -28,6 +29,8 @@ async fn two_emptied_members_wait_for_a_stopped_one() {
     (0..2).for_each(|index| erase(&mut cluster, index));
     (0..2).for_each(|index| cluster.restart(index));
     wait_for_line(&cluster, 0, "these members may have data: m2;").await;
+    let slow_replay = ("GOFAIL_FAILPOINTS".into(), "beforeApplyOneEntryNormal=1*sleep(3000)".into());
+    cluster.specs[2].environment.push(slow_replay);
     cluster.restart(2);
     wait_for_line(&cluster, 0, "run etcdutl recover on a survivor").await;
 }

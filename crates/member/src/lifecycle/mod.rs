@@ -30,5 +30,5 @@ pub use fingerprint::Fingerprint;
 pub use machine::{Lifecycle, Settings};
 pub use salvage::corruption_to_salvage;
 pub use state::{Health, Phase, State};
-pub use status::{Status, token_hash};
+pub use status::{Status, reported_members, token_hash};
 pub use storage::{Storage, drop_obsolete_segments};

@@ -3,7 +3,8 @@
 use api::MemberId;
 
 use crate::bootstrap::ExistingCluster;
-use crate::cluster::id;
+use crate::cluster::{Cluster, Member, id};
+use crate::stats::Progress;
 
 /// What a process says about itself at its peer URL. For etcd and earlier releases, the driver fills in what their other
 /// endpoints show.
@@ -37,4 +38,15 @@ pub struct Status {
 /// Stands for a token in comparisons. A token is no secret: it only tells clusters apart.
 pub fn token_hash(token: &str) -> u64 {
     id::member_id(&[], token, None).0
+}
+
+/// The members of [`Status::cluster`]. A cluster in which none has run invites empty members to form it. While a member
+/// replays its WAL, an established cluster can look like that, so the member then reports that it knows nothing.
+pub fn reported_members(cluster: &Cluster, progress: &Progress) -> Vec<Member> {
+    let is_replaying = progress.applied() < progress.committed();
+    let members = cluster.members();
+    if is_replaying && !members.iter().any(Member::has_run) {
+        return Vec::new();
+    }
+    members
 }

@@ -136,7 +136,7 @@ impl Healing {
         let read = tokio::time::timeout(node.limits().election, node.read_index());
         let is_current = node.progress().leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
         let is_verified = tokio::task::spawn_blocking(move || files.is_verified()).await.unwrap_or(false);
-        let members = node.cluster().members();
+        let members = lifecycle::reported_members(node.cluster(), node.progress());
         let json = members_json(&members);
         let status = lifecycle::Status {
             name: self.name.clone(),

@@ -14,7 +14,7 @@ use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
 use member::internal::lifecycle::{
     Action, End, Entry, Event, Lifecycle, Observation, Phase, Response, Settings, Status, Storage, Survey, Task,
-    token_hash,
+    reported_members, token_hash,
 };
 use member::join::{Admissions, Admit};
 use member::propose::Body;
@@ -326,7 +326,7 @@ impl Cluster {
             member: running.map(|running| running.member),
             cluster: running.map(|running| ExistingCluster {
                 cluster_id: running.parts.cluster_id,
-                members: running.parts.cluster.members(),
+                members: reported_members(&running.parts.cluster, &running.parts.progress),
                 is_restored: false,
             }),
             is_current: self.is_current(host),
