@@ -393,7 +393,7 @@ impl Client {
             .filter(|_| !self.no_response_timeout)
             .map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let (connection, metadata, request) = (link.connection.clone(), self.metadata(), request.clone());
-        let call = async move { connection.unary(path, &metadata, remaining, request).await };
+        let call = move |timeout| async move { connection.unary(path, &metadata, timeout, request).await };
         let response = self.await_unary(&link, path, may_move, remaining, call).await;
         response.map_err(|error| Failure {
             status: status(error.status),

@@ -80,18 +80,19 @@ impl Client {
     }
 
     /// As `await_response`, but a call that cannot move does not wait indefinitely for a frozen or partitioned member.
-    pub(crate) async fn await_unary(
+    pub(crate) async fn await_unary<F: Future<Output = Result<Bytes, CallError>> + Send + 'static>(
         &self,
         link: &Link,
         path: &str,
         may_move: bool,
         timeout: Option<Duration>,
-        call: impl Future<Output = Result<Bytes, CallError>> + Send + 'static,
+        call: impl FnOnce(Option<Duration>) -> F,
     ) -> Result<Option<Bytes>, CallError> {
         if !self.fails_over(path) || (timeout.is_some() && !QUEUEING.contains(&path)) {
-            return self.await_response(link, path, may_move, call).await;
+            return self.await_response(link, path, may_move, call(timeout)).await;
         }
-        let mut call = Box::pin(call);
+        // The member gets no deadline, because that would also cancel a call that is detached below.
+        let mut call = Box::pin(call(None));
         let lost = async {
             link.left().await;
             tokio::select! {
@@ -103,6 +104,9 @@ impl Client {
             biased;
             response = self.await_response(link, path, may_move, &mut call) => return response,
             () = lost => {}
+            () = tokio::time::sleep(timeout.unwrap_or(Duration::MAX)) => {
+                return Err(CallError { status: http2::Status::deadline_exceeded(), unprocessed: false });
+            }
         }
         // If the member resumed and saw a cancellation, it would delete the key on which the caller's next Lock relies.
         tokio::spawn(call);

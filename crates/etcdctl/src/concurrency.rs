@@ -26,8 +26,6 @@ pub struct Candidate {
     /// `name/` followed by the lease ID in hexadecimal.
     pub key: Bytes,
     create_revision: i64,
-    /// The revision in the response header of the transaction that put the key.
-    pub header_revision: i64,
 }
 
 fn prefix(name: &[u8]) -> Bytes {
@@ -79,7 +77,6 @@ impl Candidate {
             prefix,
             key,
             create_revision: found.map_or(header_revision, |kv| kv.create_revision),
-            header_revision,
         })
     }
 

@@ -63,14 +63,39 @@ impl Lease {
         }
     }
 
+    /// For a holder whose exit announces the loss: also returns once another client may have taken over.
+    async fn in_doubt(&mut self, session: &Session, candidate: &Candidate) {
+        let mut valid_until = self.valid_until.clone();
+        tokio::select! {
+            biased;
+            Some(()) = overdue(&mut valid_until) => {}
+            _ = self.lost(session, candidate) => {}
+        }
+    }
+
     /// Stops the renewals and revokes the lease, which deletes its keys.
     async fn revoke(self, session: &Session) {
         self.keep_alive_task.abort();
+        // Waiting for an unreachable cluster would delay the exit of a holder that may have been replaced.
+        if *self.valid_until.borrow() <= Instant::now() {
+            return;
+        }
         // No other client uses this ID, so a second revocation has no effect. If none succeeds, the lease expires.
         let (client, request) = (session.timed_client(), LeaseRevokeRequest { id: self.id });
         let _ = client
             .unary::<()>("/etcdserverpb.Lease/LeaseRevoke", &request, RetryPolicy::Yes)
             .await;
+    }
+}
+
+/// Waits until a whole TTL has passed without a renewal. `None` if the renewals have ended.
+async fn overdue(valid_until: &mut tokio::sync::watch::Receiver<Instant>) -> Option<()> {
+    loop {
+        let deadline = *valid_until.borrow_and_update();
+        match tokio::time::timeout_at(deadline, valid_until.changed()).await {
+            Ok(renewed) => renewed.ok()?,
+            Err(_) => return Some(()),
+        }
     }
 }
 
@@ -81,18 +106,13 @@ async fn warn_when_overdue(
     let key = candidate.key_text();
     let warn = |text: String| print::without_blocking(move || print::to_stderr(&text));
     loop {
-        let deadline = *valid_until.borrow_and_update();
-        match tokio::time::timeout_at(deadline, valid_until.changed()).await {
-            Ok(renewed) => renewed.ok()?,
-            Err(_) => {
-                warn(format!(
-                    "Warning: the lease of {key:?} was not renewed within its TTL and may be lost; retrying\n"
-                ))
-                .await;
-                valid_until.changed().await.ok()?;
-                warn(format!("The lease of {key:?} was renewed; it was not lost\n")).await;
-            }
-        }
+        overdue(&mut valid_until).await?;
+        warn(format!(
+            "Warning: the lease of {key:?} was not renewed within its TTL and may be lost; retrying\n"
+        ))
+        .await;
+        valid_until.changed().await.ok()?;
+        warn(format!("The lease of {key:?} was renewed; it was not lost\n")).await;
     }
 }
 
@@ -160,7 +180,7 @@ async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lea
     let Some((program, arguments)) = context.arguments[1..].split_first() else {
         session.printer().range(&response)?;
         return tokio::select! {
-            _ = lease.lost(session, &candidate) => Err(Exit::new(INTERRUPTED, "session expired")),
+            () = lease.in_doubt(session, &candidate) => Err(Exit::new(INTERRUPTED, "session expired")),
             _ = any_of(INTERRUPT_SIGNALS) => Ok(()),
         };
     };
@@ -168,7 +188,7 @@ async fn hold(session: &Session, context: &Context, name: &[u8], lease: &mut Lea
     process
         .args(arguments)
         .env("ETCD_LOCK_KEY", candidate.key_text())
-        .env("ETCD_LOCK_REV", candidate.header_revision.to_string());
+        .env("ETCD_LOCK_REV", response.header.unwrap_or_default().revision.to_string());
     let mut running = std::pin::pin!(watch::run_process(process));
     let result = tokio::select! {
         result = &mut running => result,
@@ -211,8 +231,13 @@ async fn elect(mut context: Context) -> Result<(), Exit> {
 
 async fn observe(session: &Session, name: &[u8]) -> Result<(), Exit> {
     let mut observer = Observer::new(&session.client, name);
+    let mut printed = None;
     loop {
         let kv = observer.next().await?;
+        // After a cancelled watch, the observer finds the same leader again.
+        if printed.replace(kv.clone()).as_ref() == Some(&kv) {
+            continue;
+        }
         session.printer().range(&RangeResponse {
             kvs: vec![kv],
             ..RangeResponse::default()
@@ -225,7 +250,7 @@ async fn lead(session: &Session, name: &[u8], proposal: Bytes, lease: &mut Lease
     let (candidate, response) = unless_interrupted(acquire(session, name, proposal, lease)).await?;
     session.printer().range(&response)?;
     tokio::select! {
-        _ = lease.lost(session, &candidate) => Err(Exit::new(INTERRUPTED, "elect: session expired")),
+        () = lease.in_doubt(session, &candidate) => Err(Exit::new(INTERRUPTED, "elect: session expired")),
         _ = any_of(INTERRUPT_SIGNALS) => Ok(()),
     }
 }

@@ -16,6 +16,9 @@ use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{Format, Printer};
 use crate::{Context, dial, lines, print, terminal};
 
+/// The kernel accepts connections for a frozen member. Behind a load balancer, only a new one can reach another member.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
+
 const PREFIX: &str = "ETCDCTL_";
 /// The variables that `watch` reads besides those of the flags: its key and its range end.
 pub const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
@@ -233,8 +236,8 @@ impl Settings {
         let target = endpoints[0].split_once("://").map_or(&*endpoints[0], |(_, rest)| rest).to_owned();
         let options = Options {
             endpoints: parsed,
-            // The connector applies the dial timeout itself, so that its error names the step that timed out.
-            dial_timeout: Duration::MAX,
+            // The connector applies `--dial-timeout` itself, so that its error names the step that timed out.
+            dial_timeout: self.dial_timeout.saturating_add(PREFACE_TIMEOUT),
             wait_for_connection: true,
             max_send_message_bytes: self.max_request_bytes,
             max_receive_message_bytes: self.max_receive_bytes,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::Error;
 use api::pb::etcdserverpb as pb;
-use client::internal::{LeaseKeeper, ReadAhead};
+use client::internal::{LeaseKeeper, ReadAhead, Update, WatchSet};
 use client::{Client, Watch};
 use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
 use testkit::member::{Member, Signal};
@@ -264,6 +264,8 @@ async fn a_lock_call_at_a_frozen_member_fails_and_keeps_its_place() {
         },
         watch(&direct, "lock/7"),
     );
+    let timeout = Duration::from_secs(30);
+    let (client, deadline) = (client.with_timeout(Some(timeout)), tokio::time::Instant::now() + timeout);
     let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
     let (result, ()) = tokio::join!(lock, async {
         next_value(&mut own_key).await;
@@ -271,7 +273,69 @@ async fn a_lock_call_at_a_frozen_member_fails_and_keeps_its_place() {
     });
     assert_eq!(result.unwrap_err().code, api::Code::Unavailable);
     first.signal(Signal::CONT);
-    assert!(tokio::time::timeout(Duration::from_secs(1), own_key.next()).await.is_err());
+    assert!(
+        tokio::time::timeout_at(deadline + Duration::from_secs(1), own_key.next())
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test]
+async fn a_lock_call_ends_at_its_deadline() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    let client = client_of(&[&member, &member]);
+    put(&client, "lock/holder", "").await;
+    let client = client.with_timeout(Some(Duration::from_millis(300)));
+    let request = api::pb::v3lockpb::LockRequest {
+        name: "lock".into(),
+        lease: 0,
+    };
+    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    assert_eq!(in_time(lock).await.unwrap_err().code, api::Code::DeadlineExceeded);
+    wait_for_watchers(&member, 0.0).await;
+}
+
+#[tokio::test]
+async fn a_silent_endpoint_does_not_hide_one_that_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spec, silent) = (
+        named_spec(dir.path(), 0),
+        tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
+    let ports = [spec.client_port, silent.local_addr().unwrap().port()];
+    let client = Client::new(client::Options {
+        endpoints: ports.map(|port| format!("127.0.0.1:{port}").parse().unwrap()).into(),
+        dial_timeout: Duration::MAX,
+        ..Default::default()
+    });
+    let start_after_refusal = async { (silent.accept().await.unwrap(), spec.start()) };
+    tokio::join!(in_time(client.connect()), start_after_refusal).0.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_new_watch_ends_the_wait_for_a_frozen_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = two_members(dir.path()).await;
+    let (client, direct) = (client_at_first(&first, &second).await, client_of(&[&second]));
+    put(&direct, "other", "").await;
+    let compacted = put(&direct, "name", "later").await;
+    compact(&direct, compacted).await;
+    let from = |start_revision| pb::WatchCreateRequest {
+        key: "name".into(),
+        start_revision,
+        ..Default::default()
+    };
+    let mut set = WatchSet::new(&client);
+    set.add(from(2), 0);
+    in_time(set.next()).await.unwrap();
+    first.freeze();
+    let new = set.add(from(compacted), 0);
+    while !matches!(in_time(set.next()).await.unwrap(), Update::Response(key, _) if key == new) {}
+    // The set asks once a second whether it can resume, and would have done so 30 times.
+    let name = r#"grpc_server_handled_total{grpc_code="OutOfRange",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    assert!(metric(&second.endpoint, "/metrics", name).unwrap() < 15.0);
 }
 
 #[tokio::test]
@@ -345,4 +409,24 @@ async fn a_watch_that_reads_ahead_outlasts_a_compaction_while_its_consumer_is_bu
         assert!(!response.canceled);
         missing -= response.events.len();
     }
+}
+
+#[tokio::test]
+async fn a_watch_logs_in_again_if_its_password_is_set_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).with(&["--bcrypt-cost=4"]).start();
+    let client = client_of(&[&member]);
+    put(&client, "name", "before").await;
+    crate::auth::enable_auth(&testkit::requests::connect(&member.endpoint).await.unwrap()).await;
+    client.login("root", "pw").await.unwrap();
+    let mut watch = watch(&client, "name");
+    assert_eq!(next_value(&mut watch).await, "before");
+    let request = pb::AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: "pw".into(),
+        ..Default::default()
+    };
+    client.user_change_password(&request).await.unwrap();
+    put(&client, "name", "after").await;
+    assert_eq!(next_value(&mut watch).await, "after");
 }

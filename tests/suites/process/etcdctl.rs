@@ -6,6 +6,8 @@
 
 #[path = "etcdctl_diagnose.rs"]
 mod diagnose;
+#[path = "etcdctl_jobs.rs"]
+mod jobs;
 #[path = "etcdctl_members.rs"]
 mod members;
 #[path = "etcdctl_quota.rs"]
@@ -43,6 +45,10 @@ const TESTS: &[(&str, fn())] = named![
     warns_of_a_snapshot_without_a_quorum_only_with_early_commits,
     diagnose::check,
     quota::check,
+    jobs::a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock,
+    jobs::a_holder_that_cannot_renew_its_lease_exits,
+    jobs::a_mirror_from_the_first_revision_copies_a_compacted_source,
+    jobs::a_connection_without_a_preface_is_dialed_again,
     renews_while_stdout_is_blocked,
     renews_at_the_next_endpoint_when_a_member_is_paused
 ];

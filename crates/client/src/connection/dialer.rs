@@ -9,7 +9,7 @@ use api::{Code, Status};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{Link, Probe};
 use crate::channel::status;
@@ -65,8 +65,9 @@ impl Dialer {
         endpoints
     }
 
-    /// Dials each endpoint once. The next dial starts when one fails, or after `DIAL_STAGGER`. If no member has a
-    /// leader, it returns one that is reachable, because some calls need none.
+    /// Dials each endpoint. The next dial starts when one fails, or after `DIAL_STAGGER`. While one is silent, those
+    /// that have failed are dialed again. If no member has a leader, it returns one that is reachable, because some
+    /// calls need none.
     pub(super) async fn connect(self: &Arc<Self>, previous: Option<&Link>) -> Result<Link, Status> {
         let endpoints = self.endpoints_after(previous);
         if let [only] = &endpoints[..] {
@@ -74,11 +75,12 @@ impl Dialer {
         }
         let (mut untried, mut dials, mut fallback) = (endpoints.into_iter(), JoinSet::new(), None);
         let mut failure = Status::new(Code::Unavailable, "no endpoints");
+        let (started, mut failed) = (Instant::now(), Vec::new());
         loop {
             if let Some(endpoint) = untried.next() {
                 let dialer = self.clone();
                 dials.spawn(async move {
-                    let link = dialer.dial(&endpoint).await?;
+                    let link = dialer.dial(&endpoint).await.map_err(|error| (endpoint, error))?;
                     let serves = matches!(timeout(PROBE_TIMEOUT, link.probe(Probe::Leader)).await, Ok(Ok(())));
                     Ok((link, serves))
                 });
@@ -88,11 +90,19 @@ impl Dialer {
                     None => break,
                     Some(Ok(Ok((link, true)))) => return Ok(link),
                     Some(Ok(Ok((link, false)))) => fallback = fallback.or(Some(link)),
-                    Some(Ok(Err(error))) => failure = error,
+                    Some(Ok(Err((endpoint, error)))) => {
+                        failed.push(endpoint);
+                        failure = error;
+                    }
                     Some(Err(error)) => failure = Status::new(Code::Internal, error.to_string()),
                 },
-                () = sleep(DIAL_STAGGER) => if untried.len() == 0 && fallback.is_some() {
-                    break;
+                () = sleep(DIAL_STAGGER) => if untried.len() == 0 {
+                    if fallback.is_some() {
+                        break;
+                    }
+                    if started.elapsed() < self.options.dial_timeout {
+                        untried = std::mem::take(&mut failed).into_iter();
+                    }
                 }
             }
         }

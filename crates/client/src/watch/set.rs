@@ -21,6 +21,8 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_IGNORED: u32 = 10;
 /// How long watches wait for a member that the client has left, if they could not resume at the new one.
 const MAX_STAY: Duration = Duration::from_secs(30);
+/// The same, if a new watch is waiting with them.
+const URGENT_STAY: Duration = Duration::from_secs(6);
 
 type Halves = (Sender<WatchRequest>, Receiver<WatchResponse>);
 
@@ -141,7 +143,8 @@ impl WatchSet {
     /// The member that was left may only have paused. So while its stream is open, a move must not end a watch for a
     /// compaction or an expired token.
     fn open(&mut self, delay: Duration) {
-        let can_stay = self.stream.is_some() && self.left_at.is_some_and(|at| at.elapsed() < MAX_STAY);
+        let limit = if self.table.has_unconfirmed() { URGENT_STAY } else { MAX_STAY };
+        let can_stay = self.stream.is_some() && self.left_at.is_some_and(|at| at.elapsed() < limit);
         let oldest = if can_stay { self.table.oldest().cloned() } else { None };
         let client = self.client.clone();
         self.opening = JoinSet::new();
@@ -170,7 +173,7 @@ impl WatchSet {
 
     fn on_received(&mut self, received: Result<WatchResponse, Status>) -> Result<Option<Update>, Status> {
         let is_rejected = match &received {
-            Ok(response) => response.created && is_stale_token(&response.cancel_reason),
+            Ok(response) => response.canceled && is_stale_token(&response.cancel_reason),
             Err(error) => is_stale_token(&error.message),
         };
         self.rejections = if is_rejected { self.rejections + 1 } else { 0 };

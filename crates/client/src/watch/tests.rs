@@ -142,3 +142,17 @@ fn a_watch_resumes_within_a_fragmented_revision() {
     });
     assert_eq!(table.position(key), 5);
 }
+
+#[test]
+fn a_watch_that_is_ahead_of_its_member_names_no_future_revision() {
+    let mut table = Table::default();
+    let key = table.add(from(8), 7);
+    for hidden in [created(0, 3), response(0, 4, &[4])] {
+        assert_eq!(table.receive(hidden), None);
+    }
+    assert_eq!(requests(&mut table), ["create 0 at 0"]);
+    assert_eq!(
+        table.receive(response(0, 8, &[7, 8])),
+        Some(Update::Response(key, response(0, 8, &[8])))
+    );
+}

@@ -74,8 +74,8 @@ async fn make_mirror(mut context: Context) -> Result<(), Exit> {
         progress: Progress::new(),
     };
     let next = match revision {
-        // With `--rev`, replay the history from there instead of copying the current keys.
-        1.. => revision,
+        // With `--rev`, replay the history from there instead of copying the current keys. As in etcd, 1 copies them.
+        2.. => revision,
         _ => mirror.copy_all().await? + 1,
     };
     Err(mirror.follow(next).await)
