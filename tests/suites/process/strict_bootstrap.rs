@@ -63,7 +63,7 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn an_added_voter_starts_if_the_quorum_needs_it() {
+async fn an_added_voter_that_no_quorum_confirms_needs_the_operator() {
     let dir = tempfile::tempdir().unwrap();
     let flags = [("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())];
     let mut cluster = configured(dir.path(), &[3, 3, 3, 4], &flags);
@@ -78,5 +78,28 @@ async fn an_added_voter_starts_if_the_quorum_needs_it() {
     cluster.put(1, "key", "value").await;
     cluster.kill(2);
     cluster.restart(3);
+    // The silent member may know that this one has run, and has acknowledged writes.
+    wait_for_line(&cluster, 3, "start it once with --strict-bootstrap=false").await;
+    cluster.kill(3);
+    cluster.specs[3]
+        .arguments
+        .as_mut()
+        .unwrap()
+        .push("--strict-bootstrap=false".to_owned());
+    cluster.restart(3);
     assert_eq!(cluster.get(3, "key", false).await.unwrap(), "value");
+}
+
+#[tokio::test]
+async fn settings_that_form_a_second_cluster_give_it_another_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())];
+    let (mut cluster, mut ids) = (configured(dir.path(), &[1], &flags), Vec::new());
+    for _ in 0..2 {
+        cluster.restart(0);
+        wait_for_voters(&cluster, 1, 0).await;
+        ids.push(cluster.status(0).await.header.unwrap().cluster_id);
+        erase(&mut cluster, 0);
+    }
+    assert_ne!(ids[0], ids[1]);
 }

@@ -167,23 +167,6 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
     })
 }
 
-/// Whether an operator has added this process as a voter, and the members that respond need exactly its vote. They
-/// cannot confirm the membership then, and etcd starts without that.
-fn completes_quorum(config: &Config, cluster: &ExistingCluster, answers: &Answers) -> bool {
-    let mut voters = cluster.members.iter().filter(|member| !member.is_learner);
-    let mut responding = 0;
-    for (name, answer) in &answers.by_name {
-        match answer {
-            Answer::Member(reported) if reported.awaits(&config.peer_urls) => {
-                responding += usize::from(voters.clone().any(|voter| voter.name == *name));
-            }
-            Answer::Member(_) | Answer::Current(_) => return false,
-            Answer::Silent | Answer::Empty => {}
-        }
-    }
-    responding == voters.clone().count() / 2 && voters.any(|voter| identity::is_at_own_url(config, voter))
-}
-
 /// The reason to wait if only an operator can admit this process.
 fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
@@ -236,8 +219,6 @@ impl Lifecycle {
                 self.survey(join, Duration::ZERO, &[])
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
-            // The same settings must form the same cluster with etcd members.
-            (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join => self.form(*join),
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
@@ -303,12 +284,7 @@ impl Lifecycle {
             Some(_) => Data::Unusable { since_last_repair },
             None => Data::None,
         };
-        let step = match next_step(&join.config, data, &answers.by_name) {
-            Step::Ask(cluster) if !join.config.auto_join && completes_quorum(&join.config, &cluster, &answers) => {
-                Step::Start(cluster)
-            }
-            step => step,
-        };
+        let step = next_step(&join.config, data, &answers.by_name);
         let needed = room_for(answers.database_bytes.unwrap_or(survey.local.database_bytes));
         match step {
             Step::Wait(reason) => {
