@@ -231,3 +231,15 @@ def upgrade(lab, cache, references):
     first.path("/root/parent/Chart.yaml").write_text(first.path("/root/parent/Chart.yaml").read_text().replace('"etcd"', '"other"'))
     store.refused("helm upgrade store parent --set other.replicas=1", "keep the alias")
     say("a subchart of the previous release keeps its names")
+
+    store.uninstall()
+    first.run("kubectl delete pvc --all")
+    store = Release(first, tls={"clients": False}, rbac={"enabled": True, "rootPassword": "secret"})
+    first.run(f"helm install store previous --values values.yaml --set {old_image} --wait --wait-for-jobs")
+    before = store.voters(3)
+    store.etcdctl("put kept value")
+    for command in ("upgrade store packaging/helm --values values.yaml", "rollback store 1"):
+        first.run(f"helm {command} --wait")
+        assert store.voters(3) == before and store.etcdctl("get kept") == "kept\nvalue\n"
+        assert "Status: true" in store.etcdctl("auth status")
+    say("with a password, an upgrade and a rollback keep the data and the authentication")

@@ -66,6 +66,9 @@ def password(lab, cache, references):
     assert not set(ids.values()) & set(store.voters(3).values())
     say("after the loss of all volumes, the first response of each member demands a login")
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
+    first.run("kubectl delete statefulset store --cascade=foreground")
+    without_login = "rbac.enabled=false,rbac.rootPassword=,storage.claimName=second"
+    store.refused_upgrade(f"--set recover.claim=data-store-0,{without_login}", "earlier cluster had authentication on")
 
     store.uninstall()
     first.run("kubectl delete pod store-test; kubectl delete pvc --all; kubectl create secret generic password --from-literal=etcd-root-password=secret")

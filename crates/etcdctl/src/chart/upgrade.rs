@@ -44,8 +44,8 @@ const LOSES_LOGIN: &str = "authentication would stay on, and this change gives r
     password. To turn it off, run etcdctl auth disable in a member's pod, and try again. If it is off already, this \
     job cannot reach the members: set safety.force=true";
 const CHANGES_PEERS: &str = "the peers' certificate would come from another source, and restarted members could not \
-    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps the \
-    claims, and try again. If the CA stays the same, set safety.force=true";
+    reach the others. Stop all members with kubectl delete statefulset NAME --cascade=foreground, which keeps only \
+    the data in claims. Then, or if the CA stays the same, set safety.force=true once";
 const LOSES_DATA: &str = "this change restarts the only member, which has no volume. To lose its data, set \
     safety.force=true";
 const RESTART_ADVICE: &str = "No pod was restarted. Repair the members that are down, and try again.";
@@ -142,7 +142,7 @@ async fn run(mut context: Context) -> Result<(), Exit> {
             return Err(Exit::new(ERROR, CHANGES_PEERS));
         }
         let restarts_only_member = target.restarts(&running) && target.peer_urls.len() == 1;
-        if flags.flag("ephemeral") && restarts_only_member && any_listens(&endpoints).await {
+        if flags.flag("ephemeral") && restarts_only_member {
             return Err(Exit::new(ERROR, LOSES_DATA));
         }
     }
