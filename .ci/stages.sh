@@ -14,7 +14,7 @@
 : "${shared:?}" "${cache:?}" "${work:?}" "${tier:?}" # set by .ci/run
 
 # docs/internals/releasing.md says when to change this.
-previous_release=ba13d50f
+previous_release=9a3298eb
 
 rust="cargo cc"
 lab="python3 cc curl ip openssl pgrep systemd-analyze"
@@ -461,6 +461,11 @@ stage_previous() {
 
 stage upgrade release test "rolling upgrade from the previous release, and back" "binaries go-tools previous" "offline" "python3"
 stage_upgrade() { timeout 600 tests/suites/interop/upgrade "$bin" "$cache/previous/target/debug"; }
+
+stage upgrade-files release test "the previous release's cluster directory" "binaries previous" "root mount netns" "python3 ip jq curl"
+stage_upgrade_files() {
+  FIRST_BIN=$cache/previous/target/debug timeout 600 tests/suites/handbook/careless "$bin" 0 protect rotate rotate rotate restore
+}
 
 stage endurance-long release alone "five members from the previous release, with a new seed" "binaries tools etcd37 previous" \
   "root mount netns tun loop" "ip mkfs.ext4"

@@ -8,7 +8,8 @@ import threading
 from kubernetes import Client, Cluster, Page
 from lab import run, say, until
 
-SUDO = '#!/bin/sh\nexec "$@"\n'
+# With RHEL's secure_path, which lacks /usr/local/bin.
+SUDO = '#!/bin/sh\nPATH=/sbin:/bin:/usr/sbin:/usr/bin exec "$@"\n'
 # The lab has no generator for /etc/fstab.
 VOLUME = "[Mount]\nWhat=/root/volume\nWhere=/var/lib/etcd\nOptions=bind\n"
 

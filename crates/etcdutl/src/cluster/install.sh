@@ -77,6 +77,10 @@ check_not_outdated() {
   if is_same ca.pem peer-ca.pem && [ "0$(value GENERATION /etc/etcd/rotation)" -gt "$generation" ]; then
     fail "this host is at a later step of the CA rotation than these files. $advice"
   fi
+  if is_same ca.pem peer-ca.pem && [ "$(value GENERATION /etc/etcd/rotation)" = "$generation" ] &&
+    [ "0$(value VALID_FROM /etc/etcd/rotation)" -gt "$valid_from" ]; then
+    fail "this host has certificates from a later renewal than these. $advice"
+  fi
 }
 
 check_address() {
@@ -125,7 +129,7 @@ install_certificates() {
     install -o $owner -g "$(id -g etcd)" -m $mode "$file" /etc/etcd/.staged
     etcd_can -r "/etc/etcd/.staged/$file" || fail "the user etcd cannot read files in /etc/etcd. Check the owners and modes with: namei -l /etc/etcd"
   done
-  printf 'FORMAT=1\nGENERATION=%s\n' "$generation" >/etc/etcd/.staged/rotation
+  printf 'FORMAT=1\nGENERATION=%s\nVALID_FROM=%s\n' "$generation" "$valid_from" >/etc/etcd/.staged/rotation
   # shellcheck disable=SC2086 # It is a list.
   if [ -e /etc/etcd/peer.pem ] && ! is_same $files; then
     install -d -m 700 /etc/etcd/previous
@@ -178,7 +182,17 @@ renew() {
     adopt ETCD_LISTEN_CLIENT_URLS ETCD_ADVERTISE_CLIENT_URLS ETCD_LISTEN_PEER_URLS ETCD_INITIAL_ADVERTISE_PEER_URLS ETCD_INITIAL_CLUSTER
   await_mounts
   is_same etcd.conf || echo "$settings differs from the one here, and was kept."
+  data=$(installed ETCD_DATA_DIR)
+  [ ! -d "$data/member" ] || etcd_can -w "$data/member" ||
+    echo "Warning: the user etcd cannot write to its data, so the member cannot start. Run: chown -R etcd: /var/lib/etcd '$data'"
   systemctl is-active --quiet etcd || echo "The member is not running, or not ready. To start it: systemctl enable --now etcd"
+}
+
+# A restore or a recovery leaves the earlier cluster's data beside the new one's, and two such hosts would revive that cluster.
+check_newest() {
+  found=$(find /var/lib/etcd/ "$(dirname "$data")/" -maxdepth 4 -path '*/member/snap/db' -newer "$data/member/snap/db" 2>/dev/null | head -n 1)
+  [ -z "$found" ] ||
+    fail "${found%/member/snap/db} was written later than $data. Name the member's current data with --data-dir, or move the obsolete data to another place."
 }
 
 check_unused() {
@@ -187,7 +201,10 @@ check_unused() {
   for file in $files; do
     [ ! -e "/etc/etcd/$file" ] || is_same "$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
   done
-  [ -z "$chosen_data" ] || [ ! -d "$data/member/snap" ] || return 0
+  if [ -n "$chosen_data" ] && [ -d "$data/member/snap" ]; then
+    check_newest
+    return
+  fi
   # After a restore, the data is not in the directory of etcd.conf, and new settings could form an empty cluster beside it.
   beside=/var/lib/etcd
   [ -e "$data/member" ] || [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || beside=$data

@@ -85,13 +85,14 @@ pub fn after_move(directory: &Directory, host: &Host) -> String {
          etcdctl member ok-to-stop {} --wait\n     etcdctl member update ID --peer-urls={}\n\
          2. Give the host that address, and restart its member with the new files:\n{}{} --new-address\n     \
          ssh -t {} sudo systemctl restart etcd\n\
-         3. Update the endpoints of all clients, and check the cluster:\n{}     etcdctl doctor\n",
+         3. Update the endpoints of all clients, and check the cluster:\n{}     etcdctl doctor\n{}",
         host.name,
         shell_word(url(&host.address, directory.description.peer_port)),
         copy(directory, host),
         install(host).trim_end(),
         host.address,
-        load_admin(directory)
+        load_admin(directory),
+        distribute(directory, |name| name != host.name, false)
     )
 }
 
@@ -120,7 +121,8 @@ pub fn after_cutover(directory: &Directory) -> String {
          Restart every member, to close the connections with old keys:\n{}\
          Check the cluster, and look for members and users that you do not know:\n{}     \
          etcdctl doctor\n     etcdctl user list\n\
-         Each of these commands presents an old key, and must fail with a TLS error:\n{proofs}\
+         Each of these commands presents an old key, and must fail with a TLS alert. A peer port that sends only an empty \
+         reply has accepted the key, and rejected your address:\n{proofs}\
          Also replace any credentials in etcd.conf and in the backup's URL.\n",
         distribute(directory, |_| true, true),
         cluster.hosts.iter().map(restart).collect::<String>(),

@@ -329,8 +329,9 @@ fn run_remove_host(arguments: &[OsString], flags: &Values) -> Result<String, Fai
     write(&mut directory, |_| false)?;
     Ok(format!(
         "{name} is no longer listed, and you can delete {}. This does not change the running cluster: use etcdctl member \
-         remove. Its certificates stay valid until they expire, or the CAs are rotated.\n",
-        files.display()
+         remove. Its certificates stay valid until they expire, or the CAs are rotated.\n{}",
+        files.display(),
+        steps::distribute(&directory, |_| true, false)
     ))
 }
 
