@@ -1,7 +1,7 @@
 //! TLS configuration from files: certificates, keys, CAs, and the error texts of failed handshakes.
 //!
-//! Error texts that operators search for match Go's. The files are read once: a caller that supports rotation must
-//! reload them.
+//! Error texts that operators search for match Go's. The client's certificate and key are read again for later
+//! handshakes. The CAs are read once.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ pub use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
-use rustls::sign::SingleCertAndKey;
 
 pub use crate::deprecated::tls::*;
 pub use errors::io_reason;
@@ -21,6 +20,7 @@ pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 
 mod errors;
 mod key_pair;
+mod renewal;
 mod roots;
 mod verifier;
 
@@ -81,8 +81,8 @@ impl Files {
         if self.cert.is_empty() && self.key.is_empty() {
             return Ok(builder.with_no_client_auth());
         }
-        let pair = key_pair::read_pair_with(&self.cert, &self.key, keys)?;
-        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))))
+        let pair = renewal::RenewablePair::read(self, keys)?;
+        Ok(builder.with_client_cert_resolver(Arc::new(pair)))
     }
 }
 
