@@ -79,12 +79,15 @@ struct Owned {
     ticket: u64,
     /// The token, and the response that it received.
     cached: Option<(Bytes, Bytes)>,
+    /// A failed write can still be applied for as long as this ownership lasts, so the key is not cached again.
+    is_in_doubt: bool,
 }
 
 /// Registers a write in flight. No key in its ranges is served from the cache until this is dropped.
 struct WriteGuard<'l> {
     leasing: &'l Leasing,
     keys: Arc<[Interval]>,
+    has_succeeded: bool,
 }
 
 impl State {
@@ -94,10 +97,11 @@ impl State {
     }
 
     /// Drops the cached responses in `written`, and prevents reads in flight from filling them.
-    fn invalidate(&mut self, written: &[Interval]) {
+    fn invalidate(&mut self, written: &[Interval], is_in_doubt: bool) {
         for (key, owned) in &mut self.keys {
             if written.iter().any(|keys| overlap(keys, &(key.clone(), Bytes::new()))) {
                 (owned.ticket, owned.cached) = (0, None);
+                owned.is_in_doubt |= is_in_doubt && owned.created > 0;
             }
         }
     }
@@ -107,9 +111,13 @@ impl<'l> WriteGuard<'l> {
     fn begin(leasing: &'l Leasing, keys: &[Interval]) -> WriteGuard<'l> {
         let keys: Arc<[Interval]> = keys.into();
         let mut state = leasing.state.lock();
-        state.invalidate(&keys);
+        state.invalidate(&keys, false);
         state.writes.push(keys.clone());
-        WriteGuard { leasing, keys }
+        WriteGuard {
+            leasing,
+            keys,
+            has_succeeded: false,
+        }
     }
 }
 
@@ -117,7 +125,7 @@ impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.leasing.state.lock();
         state.writes.retain(|keys| !Arc::ptr_eq(keys, &self.keys));
-        state.invalidate(&self.keys);
+        state.invalidate(&self.keys, !self.has_succeeded);
     }
 }
 
@@ -151,6 +159,7 @@ impl Leasing {
             let (mut state, now) = (self.state.lock(), Instant::now());
             if state.valid_until.is_none_or(|until| until <= now)
                 || state.revoked.get(key).is_some_and(|until| *until > now)
+                || state.keys.get(key).is_some_and(|owned| owned.is_in_doubt)
             {
                 return None;
             }
@@ -213,7 +222,7 @@ impl Leasing {
     /// Performs a write once no other proxy owns a key in `written`. Revokes their ownership, and waits for the
     /// release.
     pub async fn write(&self, cx: &Context, request: Request, written: &[Interval]) -> Result<Bytes, Status> {
-        let _writing = WriteGuard::begin(self, written);
+        let mut writing = WriteGuard::begin(self, written);
         loop {
             let guard = |keys: &Interval| {
                 let created = self.state.lock().keys.get(&keys.0).map_or(0, |owned| owned.created);
@@ -236,6 +245,7 @@ impl Leasing {
             let released = self.released.notified();
             let mut result = self.txn(cx, &txn).await?;
             if result.succeeded {
+                writing.has_succeeded = true;
                 let inner = result.responses.pop().and_then(|result| result.response);
                 return Ok(encode_response(inner, result.header));
             }

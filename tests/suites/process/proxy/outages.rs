@@ -97,3 +97,30 @@ async fn proxies_spread_and_an_idle_one_leaves_a_frozen_member() {
     wait_for_log(&proxy, "left an endpoint that does not serve", 1).await;
     put(&client_of(&[&proxy]), "k", "v").await;
 }
+
+#[tokio::test]
+async fn a_leased_key_is_not_cached_after_a_write_with_an_unknown_outcome() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=own/"]).start();
+    let (connection, direct) = (connect(&proxy.endpoint).await.unwrap(), connect(&member.endpoint).await.unwrap());
+    let is_owned = async || {
+        get(&connection, "k", false).await;
+        ensure(get(&direct, "own/k", false).await.len() == 1, "the proxy has no lease yet")
+    };
+    until(is_owned, || proxy.log_text()).await;
+    member.freeze();
+    let impatient = client_of(&[&proxy]).with_timeout(Some(std::time::Duration::from_secs(2)));
+    impatient.put(&super::put("k", "late")).await.unwrap_err();
+    member.signal(testkit::member::Signal::CONT);
+    // Each of these stands for that write, which the proxy does not see being applied.
+    for _ in 0..3 {
+        let revision = put(&client_of(&[&member]), "k", "late").await;
+        let request = pb::RangeRequest {
+            key: "k".into(),
+            ..Default::default()
+        };
+        let response: pb::RangeResponse = call(&connection, RANGE, &request).await.unwrap();
+        assert!(response.kvs[0].mod_revision >= revision);
+    }
+}
