@@ -42,6 +42,9 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
     let mut cluster = with_a_key(dir.path()).await;
     let id = cluster.status(2).await.header.unwrap().member_id;
     erase(&mut cluster, 2);
+    // Its first start fails after it has created its WAL.
+    let missing_key = ("ETCD_AUTH_TOKEN".into(), "jwt,sign-method=ES256,priv-key=/missing".into());
+    cluster.specs[2].environment.push(missing_key);
     cluster.restart(2);
     let url = format!("http://127.0.0.1:{}", cluster.specs[2].peer_port);
     wait_for_line(&cluster, 2, &format!("etcdctl member replace m2 --peer-urls={url}")).await;
@@ -58,6 +61,10 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
         is_learner: true,
     };
     until(async || client.member_add(&request).await, || cluster.log(0)).await;
+    wait_for_line(&cluster, 2, "invalid auth options").await;
+    cluster.kill(2);
+    cluster.specs[2].environment.pop();
+    cluster.restart(2);
     assert_eq!(cluster.get(2, "key", true).await.unwrap(), "value");
 }
 

@@ -168,6 +168,7 @@ pub(super) fn cluster_id(members: &[Member]) -> ClusterId {
 /// Fills the empty WAL of a new cluster: one committed entry per initial member, in ID order, at term 1. All initial
 /// members write the same bytes, so their Raft logs agree before the first election.
 pub(super) fn finish(
+    disk: &DynDisk,
     config: &Config,
     log: &mut Opened,
     member: MemberId,
@@ -187,7 +188,10 @@ pub(super) fn finish(
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
     // A member that joined with the cluster's original flags, and stopped before it received an entry, also has an
     // empty WAL. Its ID is no initial member's, and the leader will send it the first entries.
-    let may_have_joined = config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();
+    // Random IDs cannot be compared with the flags, but an initial member is either alone or has the marker.
+    let is_initial =
+        id::cluster_id(&[member]) == cluster || Unconfirmed::new(disk, config).exists().map_err(config.disk_error())?;
+    let may_have_joined = !is_initial || config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();
     if may_have_joined && members.iter().all(|initial| initial.id() != member) {
         return Ok(());
     }

@@ -222,7 +222,7 @@ pub fn open(disk: &DynDisk, config: &Config, now: Duration, unix_ms: u64) -> Res
     if had_wal && log.entries.is_empty() && log.hard_state.term.unwrap_or(0) == 0 {
         mark(RecoveryPath::FirstStartCutOff);
     }
-    create::finish(config, &mut log, member_id, cluster_id, &database)?;
+    create::finish(disk, config, &mut log, member_id, cluster_id, &database)?;
     if snapshot.index() > 0 || log.entries.last().is_none_or(|entry| entry.term() > 1) {
         // This member has joined a running cluster, or has followed a leader, perhaps while it ran etcd. The
         // first-contact check is only for an initial member that has done neither.
