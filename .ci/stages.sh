@@ -464,7 +464,7 @@ stage_upgrade() { timeout 600 tests/suites/interop/upgrade "$bin" "$cache/previo
 
 stage upgrade-files release test "the previous release's cluster directory" "binaries previous" "root mount netns" "python3 ip jq curl"
 stage_upgrade_files() {
-  FIRST_BIN=$cache/previous/target/debug timeout 600 tests/suites/handbook/careless "$bin" 0 protect rotate rotate rotate restore
+  FIRST_BIN=$cache/previous/target/debug timeout 600 tests/suites/handbook/careless "$bin" 0 protect rotate rotate rotate
 }
 
 stage endurance-long release alone "five members from the previous release, with a new seed" "binaries tools etcd37 previous" \

@@ -4,7 +4,7 @@ import base64
 import json
 
 from kubernetes import Page, shows, shows_report
-from lab import run, say, until
+from lab import HERE, run, say, until
 from releases import Load, Release, make_cluster, start_backups
 
 
@@ -186,7 +186,7 @@ def plain_manifest(first):
 
 
 def upgrade(lab, cache, references):
-    """From the chart and the binaries of the previous release: alone, and as a subchart."""
+    """From the chart and the binaries of the previous release, also with a password; and from the oldest subchart."""
     previous = references / "previous"
     first = make_cluster(lab, cache, {"localhost/previous:1": [previous / "target/debug" / it for it in ("etcd", "etcdctl", "etcdutl")]})
     run("cp", "-RL", previous / "packaging/helm", first.path("/root/previous"))
@@ -219,7 +219,10 @@ def upgrade(lab, cache, references):
         store.refused_upgrade(f"--set {change}", "as they were")
     store.refused_upgrade("--set clusterDomain=other.local", "host names would change")
 
-    first.run("helm uninstall store --wait; kubectl delete pvc --all; mkdir -p parent/charts; cp -R previous parent/charts/quorate")
+    # As a subchart, that of 0.2.0 had the release's bare name, and ignored the global values.
+    run("git", "-C", HERE.parents[2], "archive", "--prefix=oldest/", f"--output={first.path('/root/oldest.tar')}", "ba13d50f", "packaging/helm", "monitoring")
+    first.run("helm uninstall store --wait; kubectl delete pvc --all")
+    first.run("tar -xf oldest.tar; mkdir -p parent/charts; cp -RL oldest/packaging/helm parent/charts/quorate")
     dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
     first.path("/root/parent/Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}))
     first.run(f"helm install store parent --set {old_image.replace('image.', 'etcd.image.')},etcd.replicas=1,global.storageClass=ignored --wait")
@@ -230,7 +233,7 @@ def upgrade(lab, cache, references):
         assert (names(), store.claims(), store.voters(1)) == before
     first.path("/root/parent/Chart.yaml").write_text(first.path("/root/parent/Chart.yaml").read_text().replace('"etcd"', '"other"'))
     store.refused("helm upgrade store parent --set other.replicas=1", "keep the alias")
-    say("a subchart of the previous release keeps its names")
+    say("a subchart of 0.2.0 keeps its names")
 
     store.uninstall()
     first.run("kubectl delete pvc --all")
