@@ -15,6 +15,14 @@ async fn with_a_key(dir: &std::path::Path) -> Cluster {
     cluster
 }
 
+fn strict(dir: &std::path::Path, listed: &[usize]) -> Cluster {
+    configured(
+        dir,
+        listed,
+        &[("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())],
+    )
+}
+
 fn erase(cluster: &mut Cluster, index: usize) {
     cluster.kill(index);
     std::fs::remove_dir_all(&cluster.specs[index].data).unwrap();
@@ -42,9 +50,6 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
     let mut cluster = with_a_key(dir.path()).await;
     let id = cluster.status(2).await.header.unwrap().member_id;
     erase(&mut cluster, 2);
-    // Its first start fails after it has created its WAL.
-    let missing_key = ("ETCD_AUTH_TOKEN".into(), "jwt,sign-method=ES256,priv-key=/missing".into());
-    cluster.specs[2].environment.push(missing_key);
     cluster.restart(2);
     let url = format!("http://127.0.0.1:{}", cluster.specs[2].peer_port);
     wait_for_line(&cluster, 2, &format!("etcdctl member replace m2 --peer-urls={url}")).await;
@@ -61,10 +66,6 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
         is_learner: true,
     };
     until(async || client.member_add(&request).await, || cluster.log(0)).await;
-    wait_for_line(&cluster, 2, "invalid auth options").await;
-    cluster.kill(2);
-    cluster.specs[2].environment.pop();
-    cluster.restart(2);
     assert_eq!(cluster.get(2, "key", true).await.unwrap(), "value");
 }
 
@@ -72,8 +73,7 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
 #[ignore = "long"]
 async fn an_added_voter_that_no_quorum_confirms_needs_the_operator() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = [("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())];
-    let mut cluster = configured(dir.path(), &[3, 3, 3, 4], &flags);
+    let mut cluster = strict(dir.path(), &[3, 3, 3, 4]);
     (0..3).for_each(|index| cluster.restart(index));
     wait_for_voters(&cluster, 3, 0).await;
     let client = client_of(&[cluster.members[0].as_ref().unwrap()]);
@@ -100,8 +100,7 @@ async fn an_added_voter_that_no_quorum_confirms_needs_the_operator() {
 #[tokio::test]
 async fn settings_that_form_a_second_cluster_give_it_another_id() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = [("auto-join", "false".to_owned()), ("strict-bootstrap", "true".to_owned())];
-    let (mut cluster, mut ids) = (configured(dir.path(), &[1], &flags), Vec::new());
+    let (mut cluster, mut ids) = (strict(dir.path(), &[1]), Vec::new());
     for _ in 0..2 {
         cluster.restart(0);
         wait_for_voters(&cluster, 1, 0).await;
@@ -109,4 +108,45 @@ async fn settings_that_form_a_second_cluster_give_it_another_id() {
         erase(&mut cluster, 0);
     }
     assert_ne!(ids[0], ids[1]);
+}
+
+#[tokio::test]
+async fn several_initial_members_get_the_ids_that_etcd_derives() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, mut ids) = (strict(dir.path(), &[2, 2]), Vec::new());
+    for is_strict in [true, false] {
+        for index in 0..2 {
+            cluster.specs[index]
+                .arguments
+                .as_mut()
+                .unwrap()
+                .push(format!("--strict-bootstrap={is_strict}"));
+            cluster.restart(index);
+        }
+        wait_for_voters(&cluster, 2, 0).await;
+        ids.push(cluster.status(0).await.header.unwrap().cluster_id);
+        (0..2).for_each(|index| erase(&mut cluster, index));
+    }
+    assert_eq!(ids[0], ids[1]);
+}
+
+#[tokio::test]
+async fn a_join_continues_after_a_first_start_that_left_an_empty_wal() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = strict(dir.path(), &[1, 2]);
+    cluster.restart(0);
+    cluster.put(0, "key", "value").await;
+    let request = crate::peer_identity::add_request(cluster.specs[1].peer_port, true);
+    client_of(&[cluster.members[0].as_ref().unwrap()])
+        .member_add(&request)
+        .await
+        .unwrap();
+    let missing_key = ("ETCD_AUTH_TOKEN".into(), "jwt,sign-method=ES256,priv-key=/missing".into());
+    cluster.specs[1].environment.push(missing_key);
+    cluster.restart(1);
+    wait_for_line(&cluster, 1, "invalid auth options").await;
+    cluster.kill(1);
+    cluster.specs[1].environment.pop();
+    cluster.restart(1);
+    assert_eq!(cluster.get(1, "key", true).await.unwrap(), "value");
 }

@@ -219,6 +219,11 @@ impl Lifecycle {
                 self.survey(join, Duration::ZERO, &[])
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
+            // These hosts may run etcd later, which recognizes its running cluster only by the IDs that it derives. A
+            // sole founder asks no peer, so it gains nothing from those, and could merge with a cluster that grew from it.
+            (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join && !join.listed().is_empty() => {
+                self.form(*join)
+            }
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
