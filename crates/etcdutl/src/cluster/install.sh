@@ -79,7 +79,7 @@ check_not_outdated() {
   fi
   if is_same ca.pem peer-ca.pem && [ "$(value GENERATION /etc/etcd/rotation)" = "$generation" ] &&
     [ "0$(value VALID_FROM /etc/etcd/rotation)" -gt "$valid_from" ]; then
-    fail "this host has certificates from a later renewal than these. $advice"
+    fail "this host has certificates from a later renewal than these, or from a machine whose clock was ahead. $advice"
   fi
 }
 
