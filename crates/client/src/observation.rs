@@ -1,7 +1,7 @@
 //! The Election service's Observe stream, resumed at another member when necessary.
 
-use api::Status;
 use api::pb::v3electionpb::LeaderResponse;
+use api::{Code, Error, Status};
 use http2::Encoded;
 
 use crate::failover::{REOPEN_DELAY, Resumption, stream_ended};
@@ -43,7 +43,7 @@ impl Observation {
                 }
                 Err(error) => {
                     let link = self.stream.take().map(|stream| stream.link);
-                    self.resumption.on_error(&self.client, link.as_ref(), error)?;
+                    self.resumption.on_error(&self.client, link.as_ref(), with_original_code(error))?;
                     tokio::time::sleep(REOPEN_DELAY).await;
                 }
             }
@@ -60,5 +60,28 @@ impl Observation {
             response = stream.message() => response?.ok_or_else(stream_ended),
             () = link.left() => Err(stream_ended()),
         }
+    }
+}
+
+/// The Election service reports every error of its reads as `Unknown`, also a timeout or a leader change.
+fn with_original_code(status: Status) -> Status {
+    match Error::ALL
+        .iter()
+        .find(|error| status.is(**error) && error.code() == Code::Unavailable)
+    {
+        Some(_) => Status::new(Code::Unavailable, status.message),
+        None => status,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_observer_recognizes_an_outage_by_its_message() {
+        let code = |error: Error| with_original_code(Status::new(Code::Unknown, error.message())).code;
+        let codes = [Error::Timeout, Error::LeaderChanged, Error::PermissionDenied].map(code);
+        assert_eq!(codes, [Code::Unavailable, Code::Unavailable, Code::Unknown]);
     }
 }

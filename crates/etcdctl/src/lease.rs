@@ -1,5 +1,7 @@
 //! The command `lease`.
 
+use std::time::Duration;
+
 use api::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
@@ -7,10 +9,14 @@ use api::{Error, Status};
 use client::Client;
 use client::internal::LeaseKeeper;
 use compat::strconv::parse_int;
+use tokio::time::Instant;
 
 use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{self, Format, lease_id};
 use crate::{Context, Run};
+
+/// Until the first response, `keep-alive` does not know the TTL. This allows for a move away from a silent member.
+const FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn id(text: &str) -> Result<i64, Exit> {
     parse_int(text, 16, 64).map_err(|error| Exit::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex")))
@@ -98,10 +104,18 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
         };
     }
     let (printer, (sender, mut responses)) = (*session.printer(), tokio::sync::mpsc::channel(UNPRINTED_RENEWALS));
-    let renewals = LeaseKeeper::new(&session.client).keep(id, move |response, _| {
+    let (extend, mut valid_until) = tokio::sync::watch::channel(Instant::now() + FIRST_RENEWAL_TIMEOUT);
+    let keeping = LeaseKeeper::new(&session.client).keep(id, move |response, until| {
         let _ = sender.try_send(*response);
-        true
+        extend.send(until).is_ok()
     });
+    // As in etcd, a script can rely on the exit once the lease may have expired.
+    let renewals = async {
+        tokio::select! {
+            result = keeping => result,
+            Some(()) = overdue(&mut valid_until) => Ok(()),
+        }
+    };
     let printing = async {
         while let Some(response) = responses.recv().await {
             print::without_blocking(move || printer.lease_renewed(&response)).await?;
@@ -114,6 +128,17 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
         print::out(format!("lease {} expired or revoked.\n", lease_id(id)).as_bytes());
     }
     Ok(())
+}
+
+/// Waits until a whole TTL has passed without a renewal. `None` if the renewals have ended.
+pub(crate) async fn overdue(valid_until: &mut tokio::sync::watch::Receiver<Instant>) -> Option<()> {
+    loop {
+        let deadline = *valid_until.borrow_and_update();
+        match tokio::time::timeout_at(deadline, valid_until.changed()).await {
+            Ok(renewed) => renewed.ok()?,
+            Err(_) => return Some(()),
+        }
+    }
 }
 
 /// Renews a lease.

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::concurrency::{Candidate, Observer};
 use crate::exit::{ERROR, Exit, INTERRUPTED, error_text};
+use crate::lease::overdue;
 use crate::settings::Session;
 use crate::signals::{INTERRUPT_SIGNALS, any_of};
 use crate::{Context, Run, lines, print, watch};
@@ -25,6 +26,8 @@ struct Lease {
     keep_alive_task: tokio::task::JoinHandle<Result<(), api::Status>>,
     /// The earliest time at which the server may expire it.
     valid_until: tokio::sync::watch::Receiver<Instant>,
+    /// Its holder has given up on an unreachable cluster.
+    is_abandoned: bool,
 }
 
 impl Lease {
@@ -38,6 +41,7 @@ impl Lease {
             id,
             keep_alive_task,
             valid_until,
+            is_abandoned: false,
         })
     }
 
@@ -68,7 +72,7 @@ impl Lease {
         let mut valid_until = self.valid_until.clone();
         tokio::select! {
             biased;
-            Some(()) = overdue(&mut valid_until) => {}
+            Some(()) = overdue(&mut valid_until) => self.is_abandoned = true,
             _ = self.lost(session, candidate) => {}
         }
     }
@@ -77,7 +81,7 @@ impl Lease {
     async fn revoke(self, session: &Session) {
         self.keep_alive_task.abort();
         // Waiting for an unreachable cluster would delay the exit of a holder that may have been replaced.
-        if *self.valid_until.borrow() <= Instant::now() {
+        if self.is_abandoned {
             return;
         }
         // No other client uses this ID, so a second revocation has no effect. If none succeeds, the lease expires.
@@ -85,17 +89,6 @@ impl Lease {
         let _ = client
             .unary::<()>("/etcdserverpb.Lease/LeaseRevoke", &request, RetryPolicy::Yes)
             .await;
-    }
-}
-
-/// Waits until a whole TTL has passed without a renewal. `None` if the renewals have ended.
-async fn overdue(valid_until: &mut tokio::sync::watch::Receiver<Instant>) -> Option<()> {
-    loop {
-        let deadline = *valid_until.borrow_and_update();
-        match tokio::time::timeout_at(deadline, valid_until.changed()).await {
-            Ok(renewed) => renewed.ok()?,
-            Err(_) => return Some(()),
-        }
     }
 }
 

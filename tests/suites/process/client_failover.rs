@@ -75,6 +75,14 @@ fn watch(client: &Client, key: &'static str) -> Watch {
     )
 }
 
+async fn lock(client: &Client, lease: i64) -> Result<(), api::Status> {
+    let request = api::pb::v3lockpb::LockRequest {
+        name: "lock".into(),
+        lease,
+    };
+    client.unary("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent).await
+}
+
 async fn next_value(watch: &mut Watch) -> bytes::Bytes {
     let response = in_time(watch.next()).await.unwrap();
     assert!(!response.canceled, "{response:?}");
@@ -257,16 +265,10 @@ async fn a_lock_call_at_a_frozen_member_fails_and_keeps_its_place() {
     let (client, direct) = (client_at_first(&first, &second).await, client_of(&[&first]));
     direct.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
     put(&direct, "lock/holder", "").await;
-    let (request, mut own_key) = (
-        api::pb::v3lockpb::LockRequest {
-            name: "lock".into(),
-            lease: 7,
-        },
-        watch(&direct, "lock/7"),
-    );
+    let mut own_key = watch(&direct, "lock/7");
     let timeout = Duration::from_secs(30);
     let (client, deadline) = (client.with_timeout(Some(timeout)), tokio::time::Instant::now() + timeout);
-    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    let lock = lock(&client, 7);
     let (result, ()) = tokio::join!(lock, async {
         next_value(&mut own_key).await;
         first.freeze();
@@ -287,11 +289,7 @@ async fn a_lock_call_ends_at_its_deadline() {
     let client = client_of(&[&member, &member]);
     put(&client, "lock/holder", "").await;
     let client = client.with_timeout(Some(Duration::from_millis(300)));
-    let request = api::pb::v3lockpb::LockRequest {
-        name: "lock".into(),
-        lease: 0,
-    };
-    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    let lock = lock(&client, 0);
     assert_eq!(in_time(lock).await.unwrap_err().code, api::Code::DeadlineExceeded);
     wait_for_watchers(&member, 0.0).await;
 }
@@ -346,11 +344,7 @@ async fn a_lock_call_at_a_member_without_a_quorum_fails() {
     cluster.put(0, "lock/holder", "").await;
     let (first, second) = (cluster.members[0].as_ref().unwrap(), named_spec(dir.path(), 3).start());
     let client = client_at_first(first, &second).await;
-    let request = api::pb::v3lockpb::LockRequest {
-        name: "lock".into(),
-        lease: 0,
-    };
-    let lock = client.unary::<()>("/v3lockpb.Lock/Lock", &request, client::RetryPolicy::UnlessSent);
+    let lock = lock(&client, 0);
     let (result, ()) = tokio::join!(lock, async {
         wait_for_watchers(first, 1.0).await;
         (1..3).for_each(|index| cluster.freeze(index));
@@ -429,4 +423,20 @@ async fn a_watch_logs_in_again_if_its_password_is_set_again() {
     client.user_change_password(&request).await.unwrap();
     put(&client, "name", "after").await;
     assert_eq!(next_value(&mut watch).await, "after");
+}
+
+#[tokio::test]
+async fn a_member_that_stops_takes_its_waiters_out_of_the_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "lock/holder", "").await;
+    let member = cluster.members[0].as_ref().unwrap();
+    let client = client_of(&[member]);
+    client.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    let (result, ()) = tokio::join!(lock(&client, 7), async {
+        wait_for_watchers(member, 1.0).await;
+        member.signal(Signal::TERM);
+    });
+    assert_eq!(result.unwrap_err().code, api::Code::Unavailable);
+    assert_eq!(cluster.get(1, "lock/7", false).await, None);
 }

@@ -186,7 +186,7 @@ fn warns_of_a_snapshot_without_a_quorum_only_with_early_commits() {
 fn renews_at_the_next_endpoint_when_a_member_is_paused() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).start());
-    for (member, ttl) in [(&second, 600), (&first, 9)] {
+    for (member, ttl) in [(&second, 600), (&first, 18)] {
         testkit::requests::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#))
             .unwrap();
     }

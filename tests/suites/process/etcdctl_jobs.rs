@@ -73,8 +73,14 @@ pub fn a_holder_that_cannot_renew_its_lease_exits() {
     let member = named_spec(dir.path(), 0).start();
     let mut holder = begin(&member, &["lock", "--ttl=5", "--command-timeout=1h", "job"]);
     holder.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    let leases = output(&member, &["lease", "list"]);
+    let mut keeper = begin(&member, &["lease", "keep-alive", leases.lines().last().unwrap()]);
+    keeper.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
     member.freeze();
-    eventually(|| holder.try_wait().unwrap().is_some());
-    holder.kill().unwrap();
-    assert_eq!(holder.wait().unwrap().code(), Some(5));
+    let statuses = [holder, keeper].map(|mut child| {
+        eventually(|| child.try_wait().unwrap().is_some());
+        child.kill().unwrap();
+        child.wait().unwrap().code()
+    });
+    assert_eq!(statuses, [Some(5), Some(0)]);
 }

@@ -26,8 +26,10 @@ const NO_KEY: &str = "\"leader\" field must be provided";
 pub async fn campaign(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: CampaignRequest = decode(message)?;
     let session = Session::open(client, request.lease).await?;
-    let entry = session.clone().acquire(request.name.clone(), request.value.clone()).await?;
-    session.confirm(&entry, "election: session is expired").await?;
+    let (entry, _) = session
+        .clone()
+        .acquire(request.name.clone(), request.value, "election: session is expired")
+        .await?;
     let leader = LeaderKey {
         name: request.name,
         key: entry.key,

@@ -14,8 +14,7 @@ use super::{Method, decode};
 pub async fn lock(client: InternalClient, message: Bytes) -> Result<Encoded, Status> {
     let request: LockRequest = decode(message)?;
     let session = Session::open(client, request.lease).await?;
-    let entry = session.clone().acquire(request.name, Bytes::new()).await?;
-    let header = session.confirm(&entry, "mutex: session is expired").await?;
+    let (entry, header) = session.acquire(request.name, Bytes::new(), "mutex: session is expired").await?;
     Ok(Encoded::message(&LockResponse { header, key: entry.key }))
 }
 

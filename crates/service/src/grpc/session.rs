@@ -175,11 +175,16 @@ impl Session {
         })
     }
 
-    /// Joins the queue and waits until no older key remains.
+    /// Joins the queue and waits until no older key remains. Also returns the result of [`Session::confirm`].
     ///
-    /// A separate task deletes the key if the client cancels while waiting. Otherwise the key would block the queue
-    /// until its lease expires.
-    pub async fn acquire(self, name: Bytes, value: Bytes) -> Result<QueueEntry, Status> {
+    /// A separate task deletes the key if the client cancels while waiting, or the member stops. Otherwise the key
+    /// would block the queue until its lease expires.
+    pub async fn acquire(
+        self,
+        name: Bytes,
+        value: Bytes,
+        expired: &'static str,
+    ) -> Result<(QueueEntry, Option<pb::ResponseHeader>), Status> {
         let (mut sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let entry = match self.enqueue(&name, value).await {
@@ -190,14 +195,19 @@ impl Session {
             // retry with the same lease may have told the client that it holds the lock.
             let keeps_lock = entry.is_first && self.is_shared;
             let (key, create_revision) = (entry.key.clone(), entry.create_revision);
+            let turn = async {
+                self.wait_for_older(&name, &entry).await?;
+                self.confirm(&entry, expired).await
+            };
             let waited = tokio::select! {
                 // A holder's wait is already over, and must not count as cancelled.
                 biased;
-                waited = self.wait_for_older(&name, &entry) => waited,
+                waited = turn => waited,
+                () = self.client.node.wait_leaving() => Err(api::Error::Stopped.into()),
                 () = sender.closed() => Err(Status::new(Code::Canceled, "context canceled")),
             };
             let delivered = match waited {
-                Ok(()) => sender.send(Ok(entry)).is_ok(),
+                Ok(header) => sender.send(Ok((entry, header))).is_ok(),
                 Err(status) => {
                     let _ = self.release(&key, create_revision).await;
                     return drop(sender.send(Err(status)));
@@ -212,11 +222,7 @@ impl Session {
 
     /// Fails with the text `expired` if the key was deleted during its wait. A key that was created again does not
     /// count, because it is at the end of the queue. Returns a header as of which the session is first.
-    pub async fn confirm(
-        &self,
-        entry: &QueueEntry,
-        expired: &'static str,
-    ) -> Result<Option<pb::ResponseHeader>, Status> {
+    async fn confirm(&self, entry: &QueueEntry, expired: &'static str) -> Result<Option<pb::ResponseHeader>, Status> {
         if entry.is_first {
             return Ok(entry.header);
         }
