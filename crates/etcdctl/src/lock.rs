@@ -119,8 +119,18 @@ async fn acquire(
 ) -> Result<(Candidate, RangeResponse), Exit> {
     let expired = || Exit::new(ERROR, "session expired while waiting: the lease expired or was revoked");
     let candidate = Candidate::enqueue(&session.client, name, lease.id, value).await?;
+    let mut valid_until = lease.valid_until.clone();
+    let turn = async {
+        candidate.wait_for_turn(&session.client).await?;
+        // After an outage, the turn can precede the next renewal, and the holder would give up at once.
+        valid_until
+            .wait_for(|until| *until > Instant::now())
+            .await
+            .map(drop)
+            .map_err(|_| expired())
+    };
     tokio::select! {
-        turn = candidate.wait_for_turn(&session.client) => turn?,
+        turn = turn => turn?,
         _ = lease.lost(session, &candidate) => return Err(expired()),
     }
     let response = session.client.range(&candidate.key_request()).await?;

@@ -4,7 +4,7 @@
 //! watch's position would soon be compacted, so the table regularly asks the member for its progress.
 //!
 //! A member ignores that request while a watch on the stream names a future revision, even the next one. So a watch
-//! that may be up to date first names none. If the member then confirms a later revision, it starts again at its
+//! that may be up to date first names none. If the member then confirms another revision, it starts again at its
 //! position.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,7 +211,7 @@ impl Table {
             entry.attempt.created_at = Some(header.revision);
             if position == 0 {
                 entry.advance(header.revision + 1);
-            } else if entry.attempt.is_tentative && position <= header.revision {
+            } else if entry.attempt.is_tentative && position != header.revision + 1 {
                 stream.cancel(id);
                 stream.create(key, entry, false);
             }

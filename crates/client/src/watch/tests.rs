@@ -143,16 +143,13 @@ fn a_watch_resumes_within_a_fragmented_revision() {
     assert_eq!(table.position(key), 5);
 }
 
+/// At that member's own revision, a snapshot with an older compaction would cancel it.
 #[test]
-fn a_watch_that_is_ahead_of_its_member_names_no_future_revision() {
+fn a_watch_that_is_ahead_of_its_member_names_its_position() {
     let mut table = Table::default();
-    let key = table.add(from(8), 7);
-    for hidden in [created(0, 3), response(0, 4, &[4])] {
+    table.add(from(8), 7);
+    for hidden in [created(0, 3), compacted(0, 5)] {
         assert_eq!(table.receive(hidden), None);
     }
-    assert_eq!(requests(&mut table), ["create 0 at 0"]);
-    assert_eq!(
-        table.receive(response(0, 8, &[7, 8])),
-        Some(Update::Response(key, response(0, 8, &[8])))
-    );
+    assert_eq!(requests(&mut table), ["create 0 at 0", "cancel 0", "create 1 at 8"]);
 }

@@ -3,6 +3,8 @@
 //! Each session puts one key under `NAME/`, and the key with the lowest create revision is the holder. Clients of these
 //! services and of that package therefore wait in the same queue.
 
+use std::time::Duration;
+
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -15,6 +17,10 @@ use tokio::sync::oneshot;
 
 use super::Method;
 use super::internal_client::{InternalClient, WatchUpdate};
+
+/// A stopping member drains its calls for 5 s. A waiter may still get its turn in this part, and needs the rest to
+/// delete its key.
+const WAIT_WHILE_STOPPING: Duration = Duration::from_millis(2500);
 
 /// The TTL in seconds of the lease for a request that has none. Nothing renews that lease, because the client did not
 /// choose it.
@@ -199,11 +205,15 @@ impl Session {
                 self.wait_for_older(&name, &entry).await?;
                 self.confirm(&entry, expired).await
             };
+            let stopping = async {
+                self.client.node.wait_leaving().await;
+                tokio::time::sleep(WAIT_WHILE_STOPPING).await;
+            };
             let waited = tokio::select! {
                 // A holder's wait is already over, and must not count as cancelled.
                 biased;
                 waited = turn => waited,
-                () = self.client.node.wait_leaving() => Err(api::Error::Stopped.into()),
+                () = stopping => Err(api::Error::Stopped.into()),
                 () = sender.closed() => Err(Status::new(Code::Canceled, "context canceled")),
             };
             let delivered = match waited {
