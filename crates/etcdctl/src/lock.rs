@@ -23,6 +23,7 @@ const SESSION_TTL: i64 = 60;
 /// A lease, and the background task that renews it.
 struct Lease {
     id: i64,
+    ttl: Duration,
     keep_alive_task: tokio::task::JoinHandle<Result<(), api::Status>>,
     /// The earliest time at which the server may expire it.
     valid_until: tokio::sync::watch::Receiver<Instant>,
@@ -34,11 +35,12 @@ impl Lease {
     async fn new(session: &Session, ttl: i64) -> Result<Lease, Exit> {
         let granted = session.client.lease_grant(&LeaseGrantRequest { ttl, id: 0 }).await?;
         let (keeper, id) = (LeaseKeeper::new(&session.client), granted.id);
-        let (extend, valid_until) =
-            tokio::sync::watch::channel(Instant::now() + Duration::from_secs(granted.ttl.unsigned_abs()));
+        let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
+        let (extend, valid_until) = tokio::sync::watch::channel(Instant::now() + ttl);
         let keep_alive_task = tokio::spawn(async move { keeper.keep(id, |_, until| extend.send(until).is_ok()).await });
         Ok(Lease {
             id,
+            ttl,
             keep_alive_task,
             valid_until,
             is_abandoned: false,
@@ -84,11 +86,20 @@ impl Lease {
         if self.is_abandoned {
             return;
         }
+        // Giving up in a short outage would block the next holder for a whole TTL.
+        let client = session.client.with_timeout(Some(session.settings.command_timeout.max(self.ttl)));
+        let request = LeaseRevokeRequest { id: self.id };
         // No other client uses this ID, so a second revocation has no effect. If none succeeds, the lease expires.
-        let (client, request) = (session.timed_client(), LeaseRevokeRequest { id: self.id });
-        let _ = client
-            .unary::<()>("/etcdserverpb.Lease/LeaseRevoke", &request, RetryPolicy::Yes)
-            .await;
+        let revocation = client.unary::<()>("/etcdserverpb.Lease/LeaseRevoke", &request, RetryPolicy::Yes);
+        // A wrapper may repeat the signal that began this, so only a later one ends the wait.
+        let interrupted = async {
+            tokio::time::sleep(session.settings.command_timeout).await;
+            any_of(INTERRUPT_SIGNALS).await
+        };
+        tokio::select! {
+            _ = revocation => {}
+            _ = interrupted => {}
+        }
     }
 }
 

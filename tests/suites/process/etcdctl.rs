@@ -47,6 +47,7 @@ const TESTS: &[(&str, fn())] = named![
     quota::check,
     jobs::a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock,
     jobs::a_holder_that_cannot_renew_its_lease_exits,
+    jobs::a_job_that_ends_in_an_outage_releases_its_lock_afterwards,
     jobs::a_mirror_from_the_first_revision_copies_a_compacted_source,
     jobs::a_connection_without_a_preface_is_dialed_again,
     renews_while_stdout_is_blocked,

@@ -42,7 +42,12 @@ pub fn a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock() {
 
 pub fn a_mirror_from_the_first_revision_copies_a_compacted_source() {
     let dir = tempfile::tempdir().unwrap();
-    let [source, destination] = [0, 1].map(|index| named_spec(dir.path(), index).start());
+    let [source, destination] =
+        [0, 1].map(|index| named_spec(dir.path(), index).with(&["--max-request-bytes=10000"]).start());
+    // Together, these exceed the limit.
+    for key in ["a", "b"] {
+        assert_eq!(output(&source, &["put", key, &"x".repeat(8000)]), "OK\n");
+    }
     output(&source, &["put", "key", "value"]);
     assert_eq!(output(&source, &["compaction", "2"]), "compacted revision 2\n");
     let mut mirror = begin(&source, &["make-mirror", "--rev=1", &destination.endpoint]);
@@ -83,4 +88,20 @@ pub fn a_holder_that_cannot_renew_its_lease_exits() {
         child.wait().unwrap().code()
     });
     assert_eq!(statuses, [Some(5), Some(0)]);
+}
+
+pub fn a_job_that_ends_in_an_outage_releases_its_lock_afterwards() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = named_spec(dir.path(), 0);
+    let mut member = spec.start();
+    let script = format!("kill -9 {}; echo done", member.pid());
+    let mut job = begin(
+        &member,
+        &["lock", "--ttl=600", "--command-timeout=1ms", "job", "--", "sh", "-c", &script],
+    );
+    job.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    member.wait_for_exit(WAIT_TIMEOUT);
+    let member = spec.start();
+    assert!(job.wait().unwrap().success());
+    assert_eq!(output(&member, &["lease", "list"]), "found 0 leases\n");
 }

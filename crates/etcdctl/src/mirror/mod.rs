@@ -236,7 +236,8 @@ impl Mirror {
             ..TxnRequest::default()
         };
         if let Err(error) = self.destination.txn(&txn).await {
-            if error.is(Error::TooManyOps) && !self.is_following && txn.success.len() > 1 {
+            let is_too_large = error.is(Error::RequestTooLarge) || error.message.contains("message larger than max");
+            if (is_too_large || error.is(Error::TooManyOps)) && !self.is_following && txn.success.len() > 1 {
                 for half in txn.success.chunks(txn.success.len().div_ceil(2)) {
                     self.operations = half.to_vec();
                     Box::pin(self.send()).await?;
