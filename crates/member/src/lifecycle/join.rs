@@ -220,7 +220,7 @@ impl Lifecycle {
             }
             (Stage::Survey, Event::Surveyed(survey)) => self.decide(join, &survey),
             // These hosts may run etcd later, which recognizes its running cluster only by the IDs that it derives. A
-            // sole founder asks no peer, so it gains nothing from those, and could merge with a cluster that grew from it.
+            // sole founder asks no peer, so those would only let it merge with a cluster that grew from it.
             (Stage::CheckBackup, Event::Done(Ok(()))) if !self.config.auto_join && !join.listed().is_empty() => {
                 self.form(*join)
             }
