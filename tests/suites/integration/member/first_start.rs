@@ -204,6 +204,11 @@ fn a_joining_member_starts_with_an_empty_wal() {
     }
     let mut as_new_cluster = config;
     (as_new_cluster.join_existing, as_new_cluster.existing) = (false, None);
+    let start = open(&disk, &as_new_cluster).expect("continues its join").start;
+    assert!(start.entries.is_empty() && start.conf_state.voters.is_empty());
+    // With this marker, the WAL is that of an initial member whose flags have changed.
+    let marker = as_new_cluster.member_dir().join("unconfirmed");
+    disk.dyn_disk().open(&marker, world::OpenMode::CreateIfMissing(0o600)).unwrap();
     match open(&disk, &as_new_cluster) {
         Err(OpenError::Refused(text) | OpenError::Lost(_, text)) => {
             assert!(text.contains("is empty and was created for member 19aba25cdba0ab17"), "{text}")
