@@ -50,6 +50,20 @@ def check_upgrade_and_removal(host):
     until("an installation after a removal starts an enabled member", lambda: unit(host, "ActiveState") == ["active"], 60)
 
 
+def check_failed_upgrade(host):
+    """Also moves the data to a volume that only the settings name."""
+    host.run("echo ETCD_LOG_LEVEL=unknown >>/etc/default/etcd")
+    said = host.run("dpkg --install /lab/release/etcd-server_*.deb 2>&1 || echo has failed")
+    assert "does not stay up" in said and "has failed" in said, said
+    host.run("systemctl stop etcd; mkdir /data; mv /var/lib/etcd/default /root/volume")
+    host.path("/etc/systemd/system/data.mount").write_text("[Mount]\nWhat=/root/volume\nWhere=/data\nOptions=bind\n")
+    host.run("sed -i 's|^ETCD_LOG_LEVEL=.*|ETCD_DATA_DIR=/data|' /etc/default/etcd")
+    host.run(said.split("Then run: ")[1].splitlines()[0])
+    host.run("timeout 60 systemctl start etcd; mountpoint /data")
+    assert host.run("etcdctl get key --print-value-only") == "value\n"
+    say("an upgrade fails if the member no longer stays up, and the service mounts the volume of its settings first")
+
+
 def package(lab, *_):
     hosts = [lab.add_host() for _ in range(3)]
     # The first host is configured after the installation, and the others before it.
@@ -72,6 +86,7 @@ def package(lab, *_):
     assert all(unit(host, "UnitFileState") == ["enabled"] for host in hosts)
     hosts[0].run("etcdctl put key value")
     check_upgrade_and_removal(hosts[0])
+    check_failed_upgrade(hosts[0])
 
     hosts[1].run("systemctl kill --signal=KILL etcd")
     until("a restart", lambda: unit(hosts[1], "NRestarts") == ["1"] and unit(hosts[1], "ActiveState") == ["active"])
