@@ -1,4 +1,4 @@
-//! The audit log: one JSON line per selected request. docs/reference/audit.md describes the records.
+//! The audit log: one JSON line per selected request. docs/operating/audit.md describes the records.
 //!
 //! Invariants:
 //!

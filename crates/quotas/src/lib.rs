@@ -1,4 +1,4 @@
-//! The stored form of prefix quotas: the JSON value of one ordinary key. docs/reference/quotas.md describes the format.
+//! The stored form of prefix quotas: the JSON value of one ordinary key. docs/operating/quotas.md describes the format.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Prefix quotas: the check of a write before it enters the Raft log. docs/reference/quotas.md states the rules.
+//! Prefix quotas: the check of a write before it enters the Raft log. docs/operating/quotas.md states the rules.
 //!
 //! Invariants:
 //!

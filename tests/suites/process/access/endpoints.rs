@@ -1,5 +1,5 @@
 //! The HTTP endpoints other than the JSON gateway. They are open to every caller that their port accepts, as
-//! `docs/reference/security.md` says, so they must show no key, value or password.
+//! `docs/operating/security.md` says, so they must show no key, value or password.
 //!
 //! Their routers are `match` expressions, so the test takes the paths from the source. A new path fails it until
 //! [`ENDPOINTS`] says which ports serve it.
