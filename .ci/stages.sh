@@ -98,7 +98,7 @@ stage_etcd35() { tests/harness/reference/debian "$cache/etcd-3.5"; }
 stage binaries default build "etcd, etcdctl and etcdutl; in a release, all artifacts" "" "" \
   "$rust python3 dpkg-shlibdeps update-ca-certificates"
 stage_binaries() {
-  mkdir "$bin"
+  mkdir -p "$bin"
   cargo fetch --locked
   if [[ $tier == release ]]; then
     packaging/release "$artifacts"
@@ -344,7 +344,7 @@ stage careless default test "a careless operator installs, renews and rotates" "
 stage_careless() {
   local seeds=2
   [[ $tier != release ]] || seeds=40
-  { printf '0 %s\n' "refusals reinstall_two" "lose_directory leak restore keep_volume" "expire remove_and_add renumber"; seq "$seeds"; } |
+  { printf '0 %s\n' "refusals reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory remove_and_add renumber"; seq "$seeds"; } |
     xargs -L 1 -P 4 timeout --foreground 600 tests/suites/handbook/careless "$bin"
 }
 
@@ -432,8 +432,8 @@ stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 # Only before a release
 
 # In a build of the workspace, other crates can enable a feature that this one forgets.
-stage library release spare "quorate builds alone" "" "" "$rust"
-stage_library() { cargo check --locked --package quorate --target-dir "$cache/library"; }
+stage library release spare "quorate builds alone" "api" "" "$rust"
+stage_library() { cargo check --locked --package quorate --target-dir "$cache/check"; }
 
 stage mutants-build release build "one build with all mutants" "" "history" "$rust python3"
 stage_mutants_build() { tests/suites/mutants/run --build; }
@@ -445,7 +445,7 @@ stage_mutants() { tests/suites/mutants/run; }
 # --debug is the harder case, because that build contains the failpoints.
 stage cargo-install release build "the server from cargo install serves a put, and ignores failpoints" "tools go-tools" "" "$rust python3"
 stage_cargo_install() {
-  cargo install --locked --debug --path crates/server --root "$work/installed" --target-dir "$cache/install"
+  cargo install --force --locked --debug --path crates/server --root "$work/installed" --target-dir "$cache/install"
   tests/suites/packaging/failpoints "$tool/etcd-failpoints" "$work/installed/bin/etcd"
 }
 
@@ -516,7 +516,7 @@ stage_robustness_build() { tests/suites/robustness/run --build "$work/failpoints
 
 stage robustness release alone "etcd's robustness suite, on the build with failpoints" "binaries tools robustness-build" "" "go python3"
 stage_robustness() {
-  mkdir "$work/failpoints"
+  mkdir -p "$work/failpoints"
   cp "$tool/etcd-failpoints" "$work/failpoints/etcd"
   cp "$bin/etcdctl" "$work/failpoints/"
   # The exploratory scenarios draw their faults at random, so each pass tests other failpoints.
@@ -558,3 +558,23 @@ stage_lab() { tests/suites/kubelab/run "$cache" "$artifacts" package single; }
 
 stage lab-deploy release lab "a deployment, its rotations and a rolling restart under systemd" "packages etcd37" "kubelab" "$lab"
 stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-package deploy-archive; }
+
+# The parts of a release, which can run one after another, or after `build` on machines of their own. Each also runs the
+# inputs of its stages. They are sized for an hour on two cores.
+part build binaries
+part checks format lint workflow deny library vet codegen model chart cargo-install
+part rust test long-tests sim-tests faults-tests raft-scripts {shared,mount,loop,strace,ipv6}-tests kills embed sim fuzz
+part clusters bench faults faults-mixed monitoring mixed35 mixed37 trial shadow golden backup interop encodings clients chart-steps
+part timing failover gray differential doctor endurance
+part manual failpoints deb-install notices image manual guides console handbook sites migrate
+part operators advice careless
+part upgrade upgrade upgrade-files endurance-long
+part seeds fresh-seeds fresh-fuzz
+part fuzz fuzz-guided
+part mutants mutants
+part kubernetes kubernetes kubernetes-vet
+part robustness robustness
+part arm64 arm64 arm64-tests
+part lab-hosts lab lab-deploy lab-shadow lab-migrate{35,36} lab-operate
+part lab-kubernetes37 lab-migrate37 lab-operate37
+part lab-chart lab-chart lab-chart-{quorum,upgrade,recovery,parents,password,argo}

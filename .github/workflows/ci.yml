@@ -1,4 +1,4 @@
-# .ci/run does all the work. This file only picks its tier.
+# Picks the tier. A tag is a release, whose parts are separate jobs, because a runner has 14 GB of disk and six hours.
 name: CI
 
 on:
@@ -10,44 +10,52 @@ permissions:
 
 jobs:
   ci:
+    if: github.ref_type != 'tag'
+    uses: ./.github/workflows/run.yml
+    with:
+      # Pull requests and main get the default tier.
+      tier: ${{ github.event_name == 'push' && github.ref_name != 'main' && 'smoke' || '' }}
+
+  build:
+    if: github.ref_type == 'tag'
+    uses: ./.github/workflows/run.yml
+    with: {tier: release, part: build}
+
+  parts:
+    if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    env:
-      # A tag is a release. Pull requests and main get the default tier, and other branches the smoke tier.
-      TIER: ${{ github.ref_type == 'tag' && 'release' || (github.event_name == 'push' && github.ref_name != 'main' && 'smoke' || '') }}
-      # A hosted runner's container has no CPU controller, and may have no IPv6. It also lacks the cgroup v1 of the lab.
-      # The summary names each stage that is skipped for that, and docs/internals/releasing.md says where to run them.
-      QUORATE_MAY_LACK: cgroup ipv6
-    # The tests compare with Debian's etcd 3.5, and create namespaces, loop devices and cgroups.
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+      - id: list
+        run: echo "names=$(.ci/run --parts | jq --raw-input --null-input --compact-output '[inputs] - ["build"]')" >>"$GITHUB_OUTPUT"
+
+  release:
+    needs: [build, parts]
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.parts.outputs.names) }}
+    uses: ./.github/workflows/run.yml
+    with:
+      tier: release
+      part: ${{ matrix.part }}
+
+  attest:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      id-token: write
+      attestations: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          fetch-depth: 0
-      - uses: actions/setup-go@v5
+          pattern: release-*
+          path: files
+      - uses: actions/attest@59d89421af93a897026c735860bf21b6eb4f7b26 # v4.1.0
         with:
-          go-version-file: tests/go.mod
-          cache-dependency-path: tests/**/go.sum
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-      - name: Prepare the container
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -q && apt-get install -q -y python3-venv
-      - uses: Swatinem/rust-cache@v2
-        with:
-          # The smoke tier builds less.
-          shared-key: ${{ env.TIER == 'smoke' && 'smoke' || 'full' }}
-          # A tag can read main's cache, but no other run could read the tag's.
-          save-if: ${{ github.ref_type != 'tag' }}
-          cache-on-failure: true
-      - run: .ci/run ${TIER:+"$TIER"}
-      - uses: actions/upload-artifact@v4
-        if: github.ref_type == 'tag'
-        with:
-          name: release
-          path: target/artifacts*
+          subject-path: files/**/*
