@@ -20,7 +20,7 @@ pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 
 mod errors;
 mod key_pair;
-mod renewal;
+pub(crate) mod reloading;
 mod roots;
 mod verifier;
 
@@ -81,7 +81,7 @@ impl Files {
         if self.cert.is_empty() && self.key.is_empty() {
             return Ok(builder.with_no_client_auth());
         }
-        let pair = renewal::RenewablePair::read(self, keys)?;
+        let pair = reloading::ReloadingPair::read(&self.cert, &self.key, keys)?;
         Ok(builder.with_client_cert_resolver(Arc::new(pair)))
     }
 }

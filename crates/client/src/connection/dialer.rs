@@ -21,6 +21,8 @@ const USER_AGENT: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before also dialing the next endpoint, because a host that is down never responds.
 pub(super) const DIAL_STAGGER: Duration = Duration::from_millis(300);
+/// The pause before a failed endpoint is dialed again doubles up to this, which is grpc-go's first backoff.
+const MAX_REDIAL_PAUSE: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Dialer {
@@ -76,6 +78,7 @@ impl Dialer {
         let (mut untried, mut dials, mut fallback) = (endpoints.into_iter(), JoinSet::new(), None);
         let mut failure = Status::new(Code::Unavailable, "no endpoints");
         let (started, mut failed) = (Instant::now(), Vec::new());
+        let (mut redial_at, mut pause) = (started, DIAL_STAGGER);
         loop {
             if let Some(endpoint) = untried.next() {
                 let dialer = self.clone();
@@ -100,8 +103,10 @@ impl Dialer {
                     if fallback.is_some() {
                         break;
                     }
-                    if started.elapsed() < self.options.dial_timeout {
+                    if started.elapsed() < self.options.dial_timeout && !failed.is_empty() && redial_at <= Instant::now() {
                         untried = std::mem::take(&mut failed).into_iter();
+                        pause = MAX_REDIAL_PAUSE.min(pause * 2);
+                        redial_at = Instant::now() + pause;
                     }
                 }
             }

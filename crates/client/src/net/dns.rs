@@ -21,6 +21,11 @@ const GRACE: Duration = Duration::from_millis(250);
 static ADDRESSES: Lookups<Vec<SocketAddr>> = Lookups::new();
 static NAMES: Lookups<Vec<String>> = Lookups::new();
 
+/// The content of a lookup's `io::Error` if DNS has reported that the name does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoSuchHost(String);
+
 #[derive(Clone, Debug)]
 struct Failure {
     /// DNS did not respond, as opposed to reporting that the name does not exist.
@@ -78,7 +83,8 @@ impl<T: Clone + Default + Send + Sync> Lookups<T> {
                 self.report_outage(name);
                 Ok(known)
             }
-            (Some(Err(failure)), _) => Err(io::Error::other(failure.reason)),
+            (Some(Err(failure)), _) if failure.is_outage => Err(io::Error::other(failure.reason)),
+            (Some(Err(failure)), _) => Err(io::Error::other(NoSuchHost(failure.reason))),
             (None, None) => Err(io::Error::other("the DNS lookup was aborted")),
         }
     }

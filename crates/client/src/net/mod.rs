@@ -2,7 +2,7 @@
 //!
 //! Every step can be cancelled, so the caller's deadline covers all of them.
 
-mod dns;
+pub(crate) mod dns;
 mod happy_eyeballs;
 pub(crate) mod keep_alive;
 mod no_proxy;

@@ -20,7 +20,8 @@ pub use outbound::{ClientTls, Trust};
 pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
-use certificates::{FileStamp, ReloadingCertificate};
+use certificates::ReloadingCertificate;
+use client::internal::FileStamp;
 use client::tls::{Authorities, CertVerifier, FileError};
 use compat::errno;
 use compat::strconv::quote;

@@ -1,8 +1,9 @@
 //! TLS for connections to other members: the certificate to present, and the CAs to trust.
 
-use super::certificates::{FileStamp, ReloadingCertificate};
+use super::certificates::ReloadingCertificate;
 use super::names::AllowedNames;
 use super::{TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
+use client::internal::FileStamp;
 use client::tls::{Authorities, CertVerifier, InsecureServerVerifier};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
