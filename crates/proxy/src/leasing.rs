@@ -79,7 +79,7 @@ struct Owned {
     ticket: u64,
     /// The token, and the response that it received.
     cached: Option<(Bytes, Bytes)>,
-    /// A failed write can still be applied for as long as this ownership lasts, so the key is not cached again.
+    /// A failed write can still be applied for as long as this ownership lasts, so the next read ends it.
     is_in_doubt: bool,
 }
 
@@ -88,6 +88,12 @@ struct WriteGuard<'l> {
     leasing: &'l Leasing,
     keys: Arc<[Interval]>,
     has_succeeded: bool,
+}
+
+impl Owned {
+    fn ownership_in_doubt(&self) -> Option<i64> {
+        self.is_in_doubt.then_some(self.created)
+    }
 }
 
 impl State {
@@ -148,6 +154,10 @@ impl Leasing {
         let key = &request.key;
         if key.is_empty() || *request != single_key_read(key) {
             return None;
+        }
+        let in_doubt = self.state.lock().keys.get(key).and_then(Owned::ownership_in_doubt);
+        if let Some(created) = in_doubt {
+            self.release(cx, key, created).await.ok()?;
         }
         let token = Bytes::copy_from_slice(
             cx.metadata
@@ -217,6 +227,27 @@ impl Leasing {
             owned.cached = is_cacheable.then(|| (token, reply.clone()));
         }
         Some(reply)
+    }
+
+    /// Ends the ownership that began at the revision `created`. A late write under it fails once the key has a newer
+    /// owner key, so the key can be cached again.
+    async fn release(&self, cx: &Context, key: &Bytes, created: i64) -> Result<(), Status> {
+        let (owner, _) = self.owner_keys(&(key.clone(), Bytes::new()));
+        let delete = DeleteRangeRequest {
+            key: owner.clone(),
+            ..DeleteRangeRequest::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![created_before((owner, Bytes::new()), created + 1)],
+            success: operations([Request::RequestDeleteRange(delete)]),
+            ..TxnRequest::default()
+        };
+        self.txn(cx, &txn).await?;
+        let mut state = self.state.lock();
+        if state.keys.get(key).is_some_and(|owned| owned.created == created) {
+            state.keys.remove(key);
+        }
+        Ok(())
     }
 
     /// Performs a write once no other proxy owns a key in `written`. Revokes their ownership, and waits for the

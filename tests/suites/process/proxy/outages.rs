@@ -99,7 +99,7 @@ async fn proxies_spread_and_an_idle_one_leaves_a_frozen_member() {
 }
 
 #[tokio::test]
-async fn a_leased_key_is_not_cached_after_a_write_with_an_unknown_outcome() {
+async fn a_write_with_an_unknown_outcome_cannot_change_a_leased_key_later() {
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).start();
     let proxy = proxy_spec(dir.path(), &member, "grpc-proxy", &["--experimental-leasing-prefix=own/"]).start();
@@ -109,18 +109,42 @@ async fn a_leased_key_is_not_cached_after_a_write_with_an_unknown_outcome() {
         ensure(get(&direct, "own/k", false).await.len() == 1, "the proxy has no lease yet")
     };
     until(is_owned, || proxy.log_text()).await;
+    let owner = pb::RangeRequest {
+        key: "own/k".into(),
+        ..Default::default()
+    };
+    let owned_since = client_of(&[&member]).range(&owner).await.unwrap().kvs[0].create_revision;
     member.freeze();
     let impatient = client_of(&[&proxy]).with_timeout(Some(std::time::Duration::from_secs(2)));
     impatient.put(&super::put("k", "late")).await.unwrap_err();
     member.signal(testkit::member::Signal::CONT);
-    // Each of these stands for that write, which the proxy does not see being applied.
-    for _ in 0..3 {
-        let revision = put(&client_of(&[&member]), "k", "late").await;
-        let request = pb::RangeRequest {
-            key: "k".into(),
+    // The proxy may still be waiting for that write, and caches nothing until it has given up.
+    let is_owned_again = async || {
+        get(&connection, "k", false).await;
+        let owners = client_of(&[&member]).range(&owner).await.unwrap().kvs;
+        ensure(
+            owners.iter().any(|it| it.create_revision > owned_since),
+            "the first ownership lasts",
+        )
+    };
+    until(is_owned_again, || proxy.log_text()).await;
+    let cached = get(&connection, "k", false).await;
+    // This stands for that write, which the proxy does not see being applied.
+    let late = pb::TxnRequest {
+        compare: vec![pb::Compare {
+            result: pb::compare::CompareResult::Less as i32,
+            target: pb::compare::CompareTarget::Create as i32,
+            key: "own/k".into(),
+            target_union: Some(pb::compare::TargetUnion::CreateRevision(owned_since + 1)),
             ..Default::default()
-        };
-        let response: pb::RangeResponse = call(&connection, RANGE, &request).await.unwrap();
-        assert!(response.kvs[0].mod_revision >= revision);
-    }
+        }],
+        success: vec![pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(super::put("k", "later"))),
+        }],
+        failure: Vec::new(),
+    };
+    let response: pb::TxnResponse = call(&direct, TXN, &late).await.unwrap();
+    assert!(!response.succeeded, "a late write has changed a cached key");
+    member.freeze();
+    assert_eq!(in_time(get(&connection, "k", false)).await, cached, "the key is cached again");
 }
