@@ -113,7 +113,10 @@ async fn keep_alive(mut context: Context) -> Result<(), Exit> {
     let renewals = async {
         tokio::select! {
             result = keeping => result,
-            Some(()) = overdue(&mut valid_until) => Ok(()),
+            Some(()) = overdue(&mut valid_until) => {
+                print::to_stderr("No member has renewed the lease within its TTL. It may still exist.\n");
+                Ok(())
+            }
         }
     };
     let printing = async {
