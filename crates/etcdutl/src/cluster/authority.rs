@@ -40,6 +40,14 @@ impl Role {
         }
     }
 
+    /// A host's certificate for it, without `.pem`.
+    pub fn host_file(self) -> &'static str {
+        match self {
+            Role::Client => "server",
+            Role::Peer => "peer",
+        }
+    }
+
     /// The flags that name an existing CA's certificate and key.
     pub fn flags(self) -> [&'static str; 2] {
         match self {
@@ -166,6 +174,17 @@ pub fn has_signed(cas: &Authorities, certificate: &Certificate) -> bool {
         certificate.expiry() - 1,
     )
     .is_ok()
+}
+
+/// Whether a port that trusts the file `trusted` also accepts what a CA in the file `other` signs, as it does if the two
+/// share a root.
+pub fn vouches_for(trusted: &[u8], other: &[u8]) -> Result<bool, String> {
+    let (own, mut cas) = (read_certificates(trusted)?, Authorities::default());
+    own.iter().for_each(|(_, der)| cas.add_readable(to_pem(der).as_bytes()));
+    Ok(read_certificates(other)?.into_iter().any(|(ca, _)| {
+        own.iter().any(|(own, _)| own.key_bits() == ca.key_bits())
+            || x509::verify(&[ca], &cas, Purpose::Client, None, unix_now()).is_ok()
+    }))
 }
 
 impl Authority {

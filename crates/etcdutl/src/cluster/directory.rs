@@ -145,8 +145,20 @@ impl Directory {
         Ok(())
     }
 
-    /// Adds a CA that is trusted, but signs nothing yet.
-    pub fn begin_rotation(&mut self, role: Role, existing: &[ExistingCa]) -> Result<(), Failure> {
+    /// Adds a CA for each role, which is trusted, but signs nothing yet.
+    pub fn begin_rotation(&mut self, roles: &[Role], existing: &[ExistingCa]) -> Result<(), Failure> {
+        for ca in existing {
+            if self.is_vouched_for_by(ca)? {
+                self.warnings.push(format!(
+                    "--{} has an earlier CA or its root, so old certificates can stay valid after this rotation",
+                    ca.role.flags()[0]
+                ));
+            }
+        }
+        roles.iter().try_for_each(|role| self.add_generation(*role, existing))
+    }
+
+    fn add_generation(&mut self, role: Role, existing: &[ExistingCa]) -> Result<(), Failure> {
         // An interrupted command can have left a key that the description does not list.
         let has_key = |generation| self.path.join(format!("{}-key.pem", ca_stem(role, generation))).exists();
         let mut generation = self.description.generations(role).newest + 1;
@@ -164,13 +176,20 @@ impl Directory {
         read_ca(&ca.certificate, &ca.key).is_ok_and(|given| stored.is_ok_and(|stored| stored == given.pem.as_bytes()))
     }
 
-    /// Whether any generation of either role has this CA's key.
-    pub fn has_held(&self, ca: &ExistingCa) -> bool {
-        let stems = |role| (1..=self.description.generations(role).newest).map(move |it| ca_stem(role, it));
-        Role::BOTH
-            .into_iter()
-            .flat_map(stems)
-            .any(|stem| read_ca(&self.path.join(stem + ".pem"), &ca.key).is_ok())
+    /// Whether this CA's file keeps valid what any generation of either role has signed, or can sign.
+    pub fn is_vouched_for_by(&self, ca: &ExistingCa) -> Result<bool, Failure> {
+        let given = read(&ca.certificate)?;
+        for role in Role::BOTH {
+            for generation in 1..=self.description.generations(role).newest {
+                let Some(held) = self.content(&self.path.join(ca_stem(role, generation) + ".pem"))? else {
+                    continue;
+                };
+                if authority::vouches_for(&given, &held).map_err(|reason| malformed(&ca.certificate, reason))? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// The CAs that a port trusts, the newest first.

@@ -142,12 +142,15 @@ install_certificates() {
   rmdir /etc/etcd/.staged
 }
 
-# A member is active only once its cluster has a quorum. After a crash, it has no process for five seconds.
+# A member is active only once its cluster has a quorum.
+has_process() { systemctl is-active --quiet etcd || [ "0$(systemctl show --property=MainPID --value etcd 2>/dev/null)" -gt 0 ]; }
+
+# After a crash, the service has no process for five seconds.
 stays_up() {
   seconds=0
   for _ in $(seq 15); do
     sleep 1
-    if systemctl is-active --quiet etcd || [ "0$(systemctl show --property=MainPID --value etcd)" -gt 0 ]; then
+    if has_process; then
       seconds=$((seconds + 1))
       [ $seconds -lt 3 ] || return 0
     else
@@ -173,11 +176,9 @@ renew() {
   fi
   install_certificates
   echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
-  # These act only if the member loses its data, and then keep it from forming another cluster.
+  # These act only if the member loses its data, and then make it find its cluster instead of forming another.
   [ -n "$(installed ETCD_STRICT_BOOTSTRAP)" ] || adopt ETCD_STRICT_BOOTSTRAP
-  if [ "$(installed ETCD_INITIAL_CLUSTER_STATE) $(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" = "new existing" ]; then
-    adopt ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE
-  fi
+  [ "$(value ETCD_INITIAL_CLUSTER_STATE etcd.conf)" != existing ] || adopt ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE
   [ $is_moving = no ] ||
     adopt ETCD_LISTEN_CLIENT_URLS ETCD_ADVERTISE_CLIENT_URLS ETCD_LISTEN_PEER_URLS ETCD_INITIAL_ADVERTISE_PEER_URLS ETCD_INITIAL_CLUSTER
   await_mounts
@@ -197,7 +198,7 @@ check_newest() {
 
 check_unused() {
   # A member can also be configured by a drop-in or a YAML file.
-  ! systemctl is-active --quiet etcd || fail "another member runs on this host. If it is obsolete, stop it, and move its files away."
+  ! has_process || fail "another member runs on this host. If it is obsolete, stop it, and move its files away."
   for file in $files; do
     [ ! -e "/etc/etcd/$file" ] || is_same "$file" || fail "/etc/etcd/$file belongs to another member. If it is obsolete, move it away."
   done

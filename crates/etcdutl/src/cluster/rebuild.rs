@@ -1,10 +1,11 @@
 //! Replaces a lost directory, from copies of the hosts' `/etc/etcd`.
 //!
-//! All CAs that the hosts trust become the first generation, without keys. An ordinary rotation then replaces them.
+//! The CAs that the hosts need become the first generation, without keys. An ordinary rotation then replaces them.
 
 use std::path::{Path, PathBuf};
 
 use compat::url::split_host_port;
+use x509::Authorities;
 
 use super::authority::{self, Role};
 use super::description::{Client, Description, FORMAT, Generations, Host, check_setting, parse_hosts};
@@ -64,10 +65,12 @@ fn describe(copy: &Path, days: u64) -> Result<Description, Failure> {
     })
 }
 
-/// The CAs that any of the hosts trusts, in PEM.
-fn trusted(copies: &[PathBuf], role: Role) -> Result<String, Failure> {
-    let mut all = Vec::new();
-    for path in copies.iter().map(|copy| copy.join(role.bundle())) {
+/// The CAs that the hosts need, in PEM. One that some host no longer trusts may have been retired for a reason, so it
+/// returns only if a host's own certificate depends on it.
+fn trusted(copies: &[PathBuf], role: Role, warnings: &mut Vec<String>) -> Result<String, Failure> {
+    let (mut all, mut bundles, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+    for copy in copies {
+        let path = copy.join(role.bundle());
         let cas = authority::read_certificates(&read(&path)?).map_err(|reason| malformed(&path, reason))?;
         let mut cas: Vec<String> = cas.iter().map(|(_, der)| authority::to_pem(der)).collect();
         if !all.is_empty() && !cas.iter().any(|ca| all.contains(ca)) {
@@ -76,8 +79,23 @@ fn trusted(copies: &[PathBuf], role: Role) -> Result<String, Failure> {
                 "it shares no CA with the hosts before it; leave out an outdated or foreign host",
             ));
         }
+        bundles.push(cas.clone());
         cas.retain(|ca| !all.contains(ca));
         all.extend(cas);
+        leaves.push(read_certificates(&copy.join(format!("{}.pem", role.host_file())))?.remove(0));
+    }
+    let is_common = |ca: &String| bundles.iter().all(|bundle| bundle.contains(ca));
+    let is_in_use = |ca: &String| {
+        let mut cas = Authorities::default();
+        cas.add_readable(ca.as_bytes());
+        leaves.iter().any(|leaf| authority::has_signed(&cas, leaf))
+    };
+    all.retain(|ca| is_common(ca) || is_in_use(ca));
+    if !all.iter().all(is_common) {
+        warnings.push(format!(
+            "a host has a certificate from a {} CA that another does not trust. All will trust it until the step finish",
+            role.name()
+        ));
     }
     Ok(all.concat())
 }
@@ -110,7 +128,8 @@ pub fn rebuild(path: &Path, copies: &[PathBuf], days: u64) -> Result<Directory, 
         }
     }
     for role in Role::BOTH {
-        directory.add(&format!("{}.pem", ca_stem(role, 1)), trusted(copies, role)?, Kind::Public);
+        let cas = trusted(copies, role, &mut directory.warnings)?;
+        directory.add(&format!("{}.pem", ca_stem(role, 1)), cas, Kind::Public);
     }
     Ok(directory)
 }

@@ -121,8 +121,8 @@ pub fn after_cutover(directory: &Directory) -> String {
          Restart every member, to close the connections with old keys:\n{}\
          Check the cluster, and look for members and users that you do not know:\n{}     \
          etcdctl doctor\n     etcdctl user list\n\
-         Each of these commands presents an old key, and must fail with a TLS alert. A peer port that sends only an empty \
-         reply has accepted the key, and rejected your address:\n{proofs}\
+         Each of these commands presents an old key, and must fail with a TLS alert or a broken connection. A peer port that \
+         sends only an empty reply has accepted the key, and rejected your address:\n{proofs}\
          Also replace any credentials in etcd.conf and in the backup's URL.\n",
         distribute(directory, |_| true, true),
         cluster.hosts.iter().map(restart).collect::<String>(),
@@ -133,9 +133,10 @@ pub fn after_cutover(directory: &Directory) -> String {
 /// It skips the check of the server, because a host that still has the old files would fail that check too.
 fn try_old_key(directory: &Directory, host: &Host, role: Role) -> String {
     let cluster = &directory.description;
-    let (file, port) = match role {
-        Role::Client => ("server", cluster.client_port),
-        Role::Peer => ("peer", cluster.peer_port),
+    let file = role.host_file();
+    let port = match role {
+        Role::Client => cluster.client_port,
+        Role::Peer => cluster.peer_port,
     };
     let stem = format!("{}/hosts/{}/{file}", retired(cluster.generations(role).signing), host.name);
     format!(

@@ -361,9 +361,7 @@ fn run_move_host(arguments: &[OsString], flags: &Values) -> Result<String, Failu
 fn run_rebuild(arguments: &[OsString], flags: &Values) -> Result<String, Failure> {
     let (copies, existing) = (Vec::from_iter(arguments.iter().map(PathBuf::from)), existing_cas(flags)?);
     let mut directory = rebuild(directory_flag(flags, "output")?, &copies, days(flags)?)?;
-    Role::BOTH
-        .into_iter()
-        .try_for_each(|role| directory.begin_rotation(role, &existing))?;
+    directory.begin_rotation(&Role::BOTH, &existing)?;
     directory.update_settings(|_| true, &["INITIAL_CLUSTER", "INITIAL_CLUSTER_STATE"])?;
     warn_of_count(&mut directory);
     write(&mut directory, |_| false)?;
@@ -393,7 +391,7 @@ fn run_add_client(arguments: &[OsString], flags: &Values) -> Result<String, Fail
     let name = texts(arguments).remove(0);
     description::check_client_name(&name)?;
     let mut directory = open(flags)?;
-    let clients = &mut directory.description.clients;
+    let (files, clients) = (directory.path.join("clients").join(&name), &mut directory.description.clients);
     let client = Client {
         user: if flags.flag("no-common-name") {
             String::new()
@@ -403,6 +401,12 @@ fn run_add_client(arguments: &[OsString], flags: &Values) -> Result<String, Fail
         name,
     };
     match clients.iter().find(|other| other.name.eq_ignore_ascii_case(&client.name)) {
+        None if files.join("client.pem").exists() => {
+            return Err(Failure::new(format!(
+                "{} has the keys of an earlier client; move it away",
+                files.display()
+            )));
+        }
         None => clients.push(client.clone()),
         Some(other) if *other == client => {}
         Some(other) => return Err(Failure::arguments(format!("there is another client {} already", other.name))),
@@ -467,11 +471,15 @@ fn cut_over(flags: &Values, existing: &[ExistingCa]) -> Result<String, Failure> 
         return Err(Failure::arguments("a cutover replaces both CAs, so omit --only"));
     }
     let mut directory = open(flags)?;
-    if existing.iter().any(|ca| directory.has_held(ca)) {
-        return Err(Failure::arguments("this directory has held the key of that CA; name a new one"));
+    for ca in existing {
+        if directory.is_vouched_for_by(ca)? {
+            let flag = ca.role.flags()[0];
+            let problem = format!("--{flag} has an earlier CA or its root, so the leaked keys would stay valid");
+            return Err(Failure::arguments(problem).advise("Name a new CA, in a file without the CAs above it"));
+        }
     }
+    directory.begin_rotation(&Role::BOTH, existing)?;
     for role in Role::BOTH {
-        directory.begin_rotation(role, existing)?;
         let generations = directory.description.generations_mut(role);
         (generations.oldest, generations.signing) = (generations.newest, generations.newest);
     }
@@ -501,7 +509,7 @@ fn run_rotate_ca(arguments: &[OsString], flags: &Values) -> Result<String, Failu
         .filter(|role| directory.description.generations(*role).is_rotating())
         .collect();
     if roles.is_empty() && step == "trust" {
-        chosen.iter().try_for_each(|role| directory.begin_rotation(*role, &existing))?;
+        directory.begin_rotation(&chosen, &existing)?;
         roles = chosen;
     } else if !roles.is_empty() {
         let is_another = flags.given("only") && roles != chosen;

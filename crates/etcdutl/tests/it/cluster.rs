@@ -199,7 +199,7 @@ fn bad_input_is_named_and_writes_nothing() {
         ("rotate-ca cutover --only=peer", "both CAs"),
         (
             "rotate-ca cutover --ca-cert=prod/ca/peer-1.pem --ca-key=prod/ca/peer-1-key.pem",
-            "has held",
+            "would stay valid",
         ),
         ("rotate-ca switch", "no rotation"),
         ("rotate-ca finish", "no rotation"),
@@ -397,4 +397,57 @@ fn a_rebuilt_directory_keeps_the_hosts_names_and_needs_no_old_ca_key() {
     assert!(workspace.verifies("prod/hosts/a/peer-ca.pem", "-verify_ip 10.0.0.1 prod/hosts/b/peer.pem"));
     assert!(workspace.verifies("prod/hosts/a/ca.pem", "-verify_hostname lb.example.com prod/hosts/d/server.pem"));
     assert_eq!(workspace.setting("d", "INITIAL_CLUSTER_TOKEN"), token);
+}
+
+#[test]
+fn a_cutover_refuses_a_root_that_would_keep_the_leaked_ca_valid() {
+    let workspace = Workspace::new();
+    let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
+    workspace.openssl(&format!("{create} -subj /CN=root -keyout root.key -out root"));
+    for name in ["old", "new"] {
+        workspace.openssl(&format!(
+            "{create} -subj /CN=etcd -CA root -CAkey root.key -keyout {name}.key -out {name}"
+        ));
+        fs::write(
+            workspace.path(&format!("{name}.chain")),
+            workspace.read(name) + &workspace.read("root"),
+        )
+        .unwrap();
+    }
+    workspace.succeed(&format!("{INIT} --ca-cert=old --ca-key=old.key"));
+    let cutover = "rotate-ca cutover --dir=prod";
+    for flags in ["--ca-cert=new.chain --ca-key=new.key", "--peer-ca-cert=old --peer-ca-key=old.key"] {
+        workspace.fail_without_writing(&format!("{cutover} {flags}"), "the leaked keys would stay valid");
+    }
+    assert!(
+        !workspace
+            .succeed(&format!("{cutover} --ca-cert=new --ca-key=new.key"))
+            .contains("stay valid")
+    );
+    let printed = workspace.succeed("rotate-ca trust --dir=prod --ca-cert=old.chain --ca-key=old.key");
+    assert!(printed.contains("old certificates can stay valid"), "{printed}");
+}
+
+#[test]
+fn a_rebuilt_directory_trusts_no_ca_that_only_a_skipped_host_still_has() {
+    let workspace = Workspace::initialized();
+    for step in ["trust", "switch", "finish"] {
+        workspace.run("cp", &format!("-r prod before-{step}"));
+        workspace.succeed(&format!("rotate-ca {step} --dir=prod"));
+    }
+    let old_client = "before-trust/clients/admin/client.pem";
+    workspace.succeed("rebuild prod/hosts/a before-finish/hosts/b --output=without");
+    assert!(!workspace.verifies("without/hosts/a/ca.pem", old_client));
+    let printed = workspace.succeed("rebuild prod/hosts/a before-switch/hosts/b --output=with");
+    assert!(printed.contains("that another does not trust"), "{printed}");
+    assert!(workspace.verifies("with/hosts/a/peer-ca.pem", "with/hosts/b/peer.pem"));
+}
+
+#[test]
+fn a_removed_clients_certificate_is_not_used_for_a_new_one() {
+    let workspace = Workspace::initialized();
+    for command in ["add-client app", "remove-client app"] {
+        workspace.succeed(&format!("{command} --dir=prod"));
+    }
+    workspace.fail_without_writing("add-client app --no-common-name --dir=prod", "earlier client");
 }
