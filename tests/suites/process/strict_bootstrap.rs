@@ -67,6 +67,13 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
     };
     until(async || client.member_add(&request).await, || cluster.log(0)).await;
     assert_eq!(cluster.get(2, "key", true).await.unwrap(), "value");
+
+    let learner = cluster.status(2).await.header.unwrap().member_id;
+    erase(&mut cluster, 2);
+    cluster.restart(2);
+    wait_for_line(&cluster, 2, &format!("etcdctl member remove {learner:x}")).await;
+    client.member_remove(&pb::MemberRemoveRequest { id: learner }).await.unwrap();
+    wait_for_line(&cluster, 2, "etcdctl member add m2 --learner").await;
 }
 
 #[tokio::test]
@@ -149,4 +156,19 @@ async fn a_join_continues_after_a_first_start_that_left_an_empty_wal() {
     cluster.specs[1].environment.pop();
     cluster.restart(1);
     assert_eq!(cluster.get(1, "key", true).await.unwrap(), "value");
+}
+
+#[tokio::test]
+async fn a_member_that_replays_its_wal_confirms_no_emptied_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(dir.path(), None, &[("backend-batch-interval", "1h")]);
+    wait_for_voters(&cluster, 3, 0).await;
+    cluster.put(2, "key", "value").await;
+    (1..3).for_each(|index| cluster.kill(index));
+    erase(&mut cluster, 0);
+    cluster.restart(0);
+    let slow_replay = ("GOFAIL_FAILPOINTS".into(), "beforeApplyOneEntryNormal=1*sleep(3000)".into());
+    cluster.specs[2].environment.push(slow_replay);
+    cluster.restart(2);
+    wait_for_line(&cluster, 0, "has already been bootstrapped").await;
 }

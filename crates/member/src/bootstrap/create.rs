@@ -188,7 +188,8 @@ pub(super) fn finish(
     let members = members_of_formation(config, formation.unwrap_or(config.formation))?;
     // A member that joined with the cluster's original flags, and stopped before it received an entry, also has an
     // empty WAL. Its ID is no initial member's, and the leader will send it the first entries.
-    // Random IDs cannot be compared with the flags, but an initial member is either alone or has the marker.
+    // Random IDs cannot be compared with the flags, but an initial member is either alone or has the marker. The
+    // marker alone proves nothing: it can be left from an earlier attempt that created no WAL.
     let is_initial =
         id::cluster_id(&[member]) == cluster || Unconfirmed::new(disk, config).exists().map_err(config.disk_error())?;
     let may_have_joined = !is_initial || config.auto_join || cluster_id(&members) == cluster || !log.entries.is_empty();

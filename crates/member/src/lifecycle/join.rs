@@ -172,12 +172,18 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
     if cluster.awaits(&config.peer_urls) {
         "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, if you \
-         are certain that this one has never run, start it once with --strict-bootstrap=false"
+         are certain that this one has never run, start it once with --strict-bootstrap=false, or change \
+         ETCD_STRICT_BOOTSTRAP if that is set"
             .to_owned()
-    } else if cluster.members.iter().any(|member| member.name == *name) {
+    } else if let Some(former) = cluster.members.iter().find(|member| member.name == *name) {
+        let command = if former.is_learner {
+            format!("remove {}", former.id())
+        } else {
+            format!("replace {name} --peer-urls={urls}")
+        };
         format!(
             "this member has no data, and its cluster exists. Mount its volume, or if the data is lost, run: etcdctl \
-             member replace {name} --peer-urls={urls}"
+             member {command}"
         )
     } else {
         format!("its cluster does not list it. To add it, run: etcdctl member add {name} --learner --peer-urls={urls}")

@@ -40,7 +40,7 @@ pub fn token_hash(token: &str) -> u64 {
     id::member_id(&[], token, None).0
 }
 
-/// The members of [`Status::cluster`]. A cluster in which none has run invites empty members to form it. While a member
+/// The members that peers are told. A cluster in which none has run invites empty members to form it. While a member
 /// replays its WAL, an established cluster can look like that, so the member then reports that it knows nothing.
 pub fn reported_members(cluster: &Cluster, progress: &Progress) -> Vec<Member> {
     let is_replaying = progress.applied() < progress.committed();

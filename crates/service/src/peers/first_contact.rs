@@ -13,6 +13,7 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use member::bootstrap::{ExistingCluster, FirstContact};
+use member::internal::lifecycle::reported_members;
 use member::replicate::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -61,7 +62,8 @@ impl Gate {
         let Some((incarnation, transport)) = request.try_get_u64().ok().zip(node.transport()) else {
             return;
         };
-        let (head, members) = ([MEMBERS_RESPONSE, self.is_restored.into()], members_json(&node.cluster().members()));
+        let head = [MEMBERS_RESPONSE, self.is_restored.into()];
+        let members = members_json(&reported_members(node.cluster(), node.progress()));
         transport.send_note(to, [&head[..], &incarnation.to_be_bytes(), &members].concat().into());
     }
 

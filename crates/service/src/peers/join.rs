@@ -140,10 +140,11 @@ async fn find_running(peers: &Peers, urls: &[String]) -> Option<RemoteCluster> {
 }
 
 async fn fetch(peers: &Peers, urls: &[String]) -> Result<RemoteCluster, &'static str> {
+    let mut failure = "could not retrieve cluster information from the given URLs";
     for url in urls {
         match peers.members(url, JOIN_TIMEOUT).await {
             Ok(cluster) if cluster.members.is_empty() => {
-                return Err("failed to get raft cluster member(s) from the given URLs");
+                failure = "failed to get raft cluster member(s) from the given URLs"
             }
             Ok(cluster) => return Ok(cluster),
             Err(error) => {
@@ -156,7 +157,7 @@ async fn fetch(peers: &Peers, urls: &[String]) -> Result<RemoteCluster, &'static
             }
         }
     }
-    Err("could not retrieve cluster information from the given URLs")
+    Err(failure)
 }
 
 /// Replaces peer URLs with those of `--initial-cluster` that resolve to the same addresses, because bootstrap compares

@@ -8,6 +8,7 @@ use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
 use gateway::{BoxFuture, Metadata, StatusSource, Versions};
 use member::cluster::Member;
+use member::internal::lifecycle::reported_members;
 use member::lessor::LeaseError;
 use member::replicate::Witness;
 use telemetry::log::{self, error_field, field};
@@ -40,7 +41,7 @@ impl PeerMember for NodeMember {
     }
 
     fn members(&self) -> Vec<Member> {
-        self.node.cluster().members()
+        reported_members(self.node.cluster(), self.node.progress())
     }
 
     fn offered_version(&self) -> String {
