@@ -25,13 +25,16 @@ def check_token_survives(store, restart):
     assert "header" in until("a response", lambda: post(0, "kv/put", token, key="YQ=="))
 
 
-def copy_snapshot(store, pod):
-    # The node's own etcd has the guide's port.
+def run_forwarded(store, pod, commands):
     store.host.run(f"kubectl port-forward {pod} 12379:2379 >forwarded 2>&1 & echo $! >forwarder")
     until("the forwarded port", lambda: "Forwarding" in store.host.run("cat forwarded"))
-    commands = store.page.blocks[MOVE][0].replace("localhost:2379", "localhost:12379")
-    assert "Both copies are verified" in store.host.run(f"export PATH=/lab/unpacked:$PATH ETCDCTL_USER=root:secret; {commands}")
+    printed = store.host.run(f"export PATH=/lab/unpacked:$PATH ETCDCTL_USER=root:secret ETCDCTL_ENDPOINTS=localhost:12379; {commands}")
     store.host.run("kill $(cat forwarder)", check=False)
+    return printed
+
+
+def copy_snapshot(store, pod):
+    assert "Both copies are verified" in run_forwarded(store, pod, store.page.blocks[MOVE][0])
 
 
 def password(lab, cache, references):
@@ -53,6 +56,8 @@ def password(lab, cache, references):
     store.etcdctl("put /later 2")
     copy_snapshot(store, "store-0")
     store.follow("Return to the Bitnami chart", bitnami="bitnami")
+    update = store.page.blocks["Return to the Bitnami chart"][1]
+    assert "back-etcd-headless" in run_forwarded(store, "back-etcd-0", f"{update}\netcdctl member list")
     assert first.run("kubectl exec back-etcd-0 -c etcd -- etcdctl --user=root:secret get --prefix / --print-value-only").split() == ["1", "2"]
     say("the data has moved from etcd 3.6 and back")
 
@@ -65,6 +70,8 @@ def password(lab, cache, references):
         assert until("a response", lambda n=ordinal: post(n, "kv/put", key="YQ=="))["message"] == "etcdserver: user name is empty"
     assert not set(ids.values()) & set(store.voters(3).values())
     say("after the loss of all volumes, the first response of each member demands a login")
+    imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
+    assert imported.endswith("\n2\n"), imported
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
     first.run("kubectl delete statefulset store --cascade=foreground")
     without_login = "rbac.enabled=false,rbac.rootPassword=,storage.claimName=second"

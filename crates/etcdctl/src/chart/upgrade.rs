@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use api::Error;
-use api::pb::etcdserverpb::AuthStatusRequest;
+use api::pb::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
+use client::internal::NoSuchHost;
 use compat::errno;
 use doctor::internal::stopping::{self, Refusal};
 use futures_util::future::join_all;
@@ -18,7 +19,7 @@ use crate::Context;
 use crate::diagnose::{Members, examine_with_current_list};
 use crate::exit::{ERROR, Exit};
 use crate::replace::prune::prune;
-use crate::settings::Settings;
+use crate::settings::{Login, Settings};
 
 /// Longer than the five seconds for which a leader admits no learner after a membership change.
 const JOIN_DELAY: Duration = Duration::from_secs(7);
@@ -27,6 +28,8 @@ const MAX_REMOVAL_ROUNDS: usize = 8;
 /// Covers an election or a pause, but not a restart.
 const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than the 30 s for which Kubernetes' DNS keeps the address of a deleted pod.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(35);
 
 const REPLACES_CA: &str = "this tool renders the chart without access to the cluster, so each sync would generate new \
     CAs and lock out the members and their clients. Set tls.provider=cert-manager, or name your own Secrets in \
@@ -37,6 +40,9 @@ const WRONG_PASSWORD: &str = "root has another password than this change brings.
     current one, or first run etcdctl user passwd root";
 const NO_PASSWORD: &str = "root was created without a password, and cannot get one. Run etcdctl auth disable and etcdctl \
     user delete root, and try again: the chart then creates root with the password";
+const EARLIER_ROOT: &str = "this change enables authentication, and root would keep an earlier password, which cannot be \
+    checked while it is off. Run etcdctl user delete root in a member's pod, and try again: the chart then creates root \
+    with the password";
 const OTHER_CHART: &str = "members of another chart run under these names, and the change would take over their \
     Services. See \"Move from the Bitnami chart\" in the manual. If only this chart's ConfigMap is missing, set \
     safety.force=true once";
@@ -111,7 +117,7 @@ async fn run(mut context: Context) -> Result<(), Exit> {
             return Err(Exit::new(ERROR, RENAMES_SUBCHART));
         }
         let pods = std::env::var("ETCDCTL_ENDPOINTS").unwrap_or_default();
-        if !is_forced && (any_listens(&pods).await || any_listens(flags.text("service")).await) {
+        if !is_forced && (any_listens(&pods).await? || any_listens(flags.text("service")).await?) {
             return Err(Exit::new(ERROR, OTHER_CHART));
         }
         print_line("There is no cluster yet.");
@@ -132,13 +138,15 @@ async fn run(mut context: Context) -> Result<(), Exit> {
         .unwrap_or_default();
     if is_forced {
         steps.restart = None;
-        if !steps.remove.is_empty() && !any_listens(&endpoints).await {
+        if !steps.remove.is_empty() && matches!(any_listens(&endpoints).await, Ok(false)) {
             print_line("No member runs, so none is removed.");
             steps.remove.clear();
         }
     } else {
         let peers = recorded("peers")?.unwrap_or_else(|| flags.text("running-peers").to_owned());
-        if !peers.is_empty() && peers != flags.text("peers") && any_listens(&endpoints).await {
+        // The hook of 0.3.0 does not name the source.
+        let changes_peers = flags.given("peers") && !peers.is_empty() && peers != flags.text("peers");
+        if changes_peers && any_listens(&endpoints).await? {
             return Err(Exit::new(ERROR, CHANGES_PEERS));
         }
         let restarts_only_member = target.restarts(&running) && target.peer_urls.len() == 1;
@@ -156,7 +164,7 @@ async fn run(mut context: Context) -> Result<(), Exit> {
     if loses_login && !is_authentication_off(settings.clone()).await {
         return Err(Exit::new(ERROR, LOSES_LOGIN));
     }
-    check_password(&settings).await?;
+    check_password(&settings, is_forced).await?;
     if !steps.remove.is_empty() {
         let removal = remove(settings.clone(), &steps.remove, target.peer_urls.len()).await;
         removal.map_err(|exit| {
@@ -199,18 +207,34 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
     })
 }
 
-/// It needs no certificate, which the first sync has yet to create, and no quorum.
-async fn any_listens(endpoints: &str) -> bool {
+/// Only a refused connection or a missing name shows that no member runs. It needs no certificate, which the first sync
+/// has yet to create, and no quorum.
+async fn any_listens(endpoints: &str) -> Result<bool, Exit> {
     let listens = async |url: &str| {
-        let Ok(endpoint) = url.parse::<client::Endpoint>() else {
-            return false;
-        };
-        matches!(
-            tokio::time::timeout(CONNECT_TIMEOUT, client::open(&endpoint.target)).await,
-            Ok(Ok(_))
-        )
+        let endpoint = url.parse::<client::Endpoint>().map_err(|error| error.to_string())?;
+        match tokio::time::timeout(CONNECT_TIMEOUT, client::open(&endpoint.target)).await {
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(false),
+            Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<NoSuchHost>()) => Ok(false),
+            Ok(Err(error)) => Err(format!("{url}: {error}")),
+            Err(_) => Err(format!("{url}: timed out")),
+        }
     };
-    join_all(endpoints.split_terminator(',').map(listens)).await.contains(&true)
+    let started = Instant::now();
+    loop {
+        let results = join_all(endpoints.split_terminator(',').map(listens)).await;
+        if results.contains(&Ok(true)) {
+            return Ok(true);
+        }
+        match results.into_iter().find_map(Result::err) {
+            None => return Ok(false),
+            Some(_) if started.elapsed() < SILENCE_TIMEOUT => tokio::time::sleep(Duration::from_millis(500)).await,
+            Some(cause) => {
+                let advice = "Let this job reach DNS and the members. If none runs, set safety.force=true once";
+                return Err(Exit::new(ERROR, format!("cannot tell whether members run ({cause}). {advice}")));
+            }
+        }
+    }
 }
 
 async fn is_authentication_off(settings: Settings) -> bool {
@@ -220,11 +244,19 @@ async fn is_authentication_off(settings: Settings) -> bool {
 }
 
 /// Only a rejection counts. A cluster without a quorum cannot check a password, and may need the change.
-async fn check_password(settings: &Settings) -> Result<(), Exit> {
+async fn check_password(settings: &Settings, is_forced: bool) -> Result<(), Exit> {
+    let Login::Password(name, password) = &settings.login else {
+        return Ok(());
+    };
     let client = settings.client(&settings.endpoints, "etcd-client")?.unobserved();
-    match settings.log_in(&client).await {
+    let client = client.with_timeout(Some(settings.dial_timeout));
+    let has_root = async || client.user_get(&AuthUserGetRequest { name: name.clone() }).await.is_ok();
+    match client.login(name, password).await {
         Err(error) if error.is(Error::AuthFailed) => Err(Exit::new(ERROR, WRONG_PASSWORD)),
         Err(error) if error.message.contains("no password user") => Err(Exit::new(ERROR, NO_PASSWORD)),
+        Err(error) if error.is(Error::AuthNotEnabled) && !is_forced && has_root().await => {
+            Err(Exit::new(ERROR, EARLIER_ROOT))
+        }
         _ => Ok(()),
     }
 }
