@@ -81,8 +81,8 @@ stage_clippy_shipped() {
     cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
 }
 
-stage api default spare "public Rust items: none has disappeared, and new ones are internal" "clippy-shipped" "" "$rust python3"
-stage_api() { CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
+stage api default spare "no released Rust item has changed or disappeared" "clippy-shipped" "" "$rust python3"
+stage_api() { tests/suites/api/selftest && CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
 
 # Builds
 
