@@ -213,6 +213,16 @@ impl SimDisk {
             .flip_bits(offset, mask);
     }
 
+    /// Makes the page at `offset` unreadable until it is overwritten. A read fails with `EIO`, and a map shows zeros, as
+    /// [`DiskFile::unreadable_offset`] describes. A file has at most one such page.
+    ///
+    /// # Panics
+    /// If the file does not exist, or `offset` is beyond its end.
+    pub fn fail_page(&self, path: &Path, offset: u64) {
+        let state = self.state.lock();
+        dirs::file(&state.root, path).expect("the file to damage exists").fail_page(offset);
+    }
+
     /// The entire content of a file, including unsynced writes.
     pub fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
@@ -429,6 +439,14 @@ impl Disk for SimDisk {
     fn free_bytes(&self, _: &Path) -> io::Result<u64> {
         let state = self.lock_state()?;
         Ok(state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used)))
+    }
+
+    fn is_created_after(&self, path: &Path, other: &Path) -> bool {
+        let state = self.state.lock();
+        match (dirs::file(&state.root, path), dirs::file(&state.root, other)) {
+            (Ok(file), Ok(other)) => file.id > other.modified_at(),
+            _ => false,
+        }
     }
 
     fn page_size(&self) -> usize {

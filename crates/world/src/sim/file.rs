@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -20,8 +20,15 @@ pub(super) struct FileNode {
     pub(super) page_cache: PageCache,
     bytes: Region,
     len: AtomicU64,
+    /// The offset of a page that the disk cannot read, or `READABLE`. It is not in `state`, because maps check it often.
+    bad_page: AtomicU64,
+    /// Whether a map has read that page.
+    has_map_failed: AtomicBool,
     state: Mutex<FileState>,
 }
+
+const READABLE: u64 = u64::MAX;
+const PAGE: u64 = 4096;
 
 struct FileState {
     /// The path at creation, for messages.
@@ -34,6 +41,8 @@ struct FileState {
     sync_failed: bool,
     /// Counts modifications, for the stamp.
     changes: u64,
+    /// The disk's latest ID at the last modification. IDs only grow, so they serve as the file system's clock.
+    modified_at: u64,
     ofd: Option<u64>,
     flocks: BTreeMap<u64, bool>,
 }
@@ -45,6 +54,8 @@ impl FileNode {
             page_cache: PageCache::default(),
             bytes: Region::new()?,
             len: AtomicU64::new(0),
+            bad_page: AtomicU64::new(READABLE),
+            has_map_failed: AtomicBool::new(false),
             state: Mutex::new(FileState {
                 path,
                 mode,
@@ -52,6 +63,7 @@ impl FileNode {
                 unsynced: Vec::new(),
                 sync_failed: false,
                 changes: 0,
+                modified_at: id,
                 ofd: None,
                 flocks: BTreeMap::new(),
             }),
@@ -97,6 +109,22 @@ impl FileNode {
         state.high_water_mark = state.high_water_mark.max(offset + 1);
     }
 
+    pub(super) fn modified_at(&self) -> u64 {
+        self.state.lock().modified_at
+    }
+
+    pub(super) fn fail_page(&self, offset: u64) {
+        assert!(offset < self.len(), "offset beyond the end of the file");
+        let page = offset / PAGE * PAGE;
+        self.put(&mut self.state.lock(), page, &Content::Zeros(PAGE.min(self.len() - page)));
+        self.bad_page.store(page, Ordering::Release);
+    }
+
+    fn overlaps_bad_page(&self, offset: u64, len: usize) -> bool {
+        let page = self.bad_page.load(Ordering::Acquire);
+        page != READABLE && len > 0 && offset < page + PAGE && page < offset + len as u64
+    }
+
     pub(super) fn release_all_locks(&self) {
         let mut state = self.state.lock();
         state.ofd = None;
@@ -113,11 +141,12 @@ impl FileNode {
         let state = self.state.lock();
         let copy = FileNode::new(self.id, state.path.clone(), state.mode)?;
         copy.len.store(self.len(), Ordering::Release);
+        copy.bad_page.store(self.bad_page.load(Ordering::Acquire), Ordering::Release);
         let used = state.high_water_mark.min(self.len());
         copy.bytes.copy(&self.bytes, used);
         {
             let mut copied = copy.state.lock();
-            (copied.high_water_mark, copied.changes) = (used, state.changes);
+            (copied.high_water_mark, copied.changes, copied.modified_at) = (used, state.changes, state.modified_at);
             copy.undo(&mut copied, &state.unsynced);
         }
         Ok(copy)
@@ -203,13 +232,19 @@ impl FileNode {
         Ok(())
     }
 
-    fn write(&self, buf: &[u8], offset: u64) {
+    fn write(&self, buf: &[u8], offset: u64, now: u64) {
         if buf.is_empty() {
             return;
         }
         let mut state = self.state.lock();
         state.changes += 1;
+        state.modified_at = now;
         let (len, end) = (self.len(), offset + buf.len() as u64);
+        // A disk remaps a bad sector when it is overwritten.
+        if (offset..(end + 1).saturating_sub(PAGE)).contains(&self.bad_page.load(Ordering::Acquire)) {
+            self.bad_page.store(READABLE, Ordering::Release);
+            self.has_map_failed.store(false, Ordering::Release);
+        }
         if end > len {
             state.unsynced.push(FileOp::Grow { from: len, to: end });
         }
@@ -228,9 +263,10 @@ impl FileNode {
         });
     }
 
-    fn set_len(&self, to: u64) {
+    fn set_len(&self, to: u64, now: u64) {
         let mut state = self.state.lock();
         state.changes += 1;
+        state.modified_at = now;
         let from = self.len();
         let truncated = self.peek(&state, to.min(from), from);
         self.resize(&mut state, to);
@@ -299,6 +335,9 @@ impl DiskFile for SimFile {
         }
         let rest = self.node.len().saturating_sub(offset);
         let count = buf.len().min(usize::try_from(rest).unwrap_or(usize::MAX));
+        if self.node.overlaps_bad_page(offset, count) {
+            return Err(io::Error::from_raw_os_error(super::EIO));
+        }
         if count > 0 {
             self.node.bytes.read(offset, &mut buf[..count]);
         }
@@ -331,7 +370,7 @@ impl DiskFile for SimFile {
         } else {
             usize::try_from(stop.saturating_sub(offset)).unwrap_or(0)
         };
-        self.node.write(&buf[..part], offset);
+        self.node.write(&buf[..part], offset, state.next_id);
         state.used += self.node.len() - len;
         outcome.into_result()?;
         if part < buf.len() {
@@ -359,7 +398,7 @@ impl DiskFile for SimFile {
         {
             return Err(io::Error::from_raw_os_error(super::ENOSPC));
         }
-        self.node.set_len(len);
+        self.node.set_len(len, state.next_id);
         state.used = (state.used + len).saturating_sub(from);
         outcome.into_result()
     }
@@ -433,6 +472,11 @@ impl DiskFile for SimFile {
         }))
     }
 
+    fn unreadable_offset(&self) -> Option<u64> {
+        let has_failed = self.node.has_map_failed.load(Ordering::Acquire);
+        has_failed.then(|| self.node.bad_page.load(Ordering::Acquire))
+    }
+
     fn path(&self) -> &Path {
         &self.path
     }
@@ -474,6 +518,9 @@ impl Map for SimMap {
             self.node.len()
         );
         self.node.page_cache.read(offset..offset + len);
+        if self.node.overlaps_bad_page(offset as u64, len) {
+            self.node.has_map_failed.store(true, Ordering::Release);
+        }
         // SAFETY: the caller guarantees that nothing writes to the range.
         unsafe { self.node.bytes.slice(offset, len) }
     }

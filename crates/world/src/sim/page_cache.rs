@@ -63,7 +63,6 @@ impl PageCache {
 
 impl SimDisk {
     /// Makes all pages of an existing file cold for its maps. Their content does not change.
-    #[doc(hidden)]
     pub fn make_cold(&self, path: &Path) {
         let file = dirs::file(&self.state.lock().root, path).expect("the file exists");
         *file.page_cache.0.get_or_init(Mutex::default).lock() =
@@ -71,7 +70,6 @@ impl SimDisk {
     }
 
     /// Returns and resets the counts of an existing file.
-    #[doc(hidden)]
     pub fn take_cold_reads(&self, path: &Path) -> ColdReads {
         let file = dirs::file(&self.state.lock().root, path).expect("the file exists");
         std::mem::take(&mut file.page_cache.0.get_or_init(Mutex::default).lock().1)

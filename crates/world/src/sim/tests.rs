@@ -274,3 +274,30 @@ fn the_same_seed_gives_the_same_disk() {
     disk.flip_bits(p("/d/a"), 5000, 1);
     assert!(disk.crash(1).read_file(p("/d/a")).unwrap().len() >= 4096);
 }
+
+#[test]
+fn a_file_is_newer_only_until_the_other_is_written_again() {
+    let disk = SimDisk::new();
+    let first = disk.open(p("/first"), OpenMode::CreateNew(0o600)).unwrap();
+    first.write_at(b"1", 0).unwrap();
+    disk.open(p("/second"), OpenMode::CreateNew(0o600)).unwrap();
+    disk.sync_dir(p("/")).unwrap();
+    assert!(disk.crash_losing_all().is_created_after(p("/second"), p("/first")));
+    assert!(!disk.is_created_after(p("/first"), p("/second")));
+    first.write_at(b"2", 0).unwrap();
+    assert!(!disk.is_created_after(p("/second"), p("/first")));
+}
+
+#[test]
+fn a_bad_page_survives_a_power_loss_and_ends_when_it_is_overwritten() {
+    let disk = SimDisk::new();
+    disk.install_file(p("/file"), &[1; 8192]).unwrap();
+    disk.fail_page(p("/file"), 5000);
+    let file = disk.crash_losing_all().open(p("/file"), OpenMode::ReadWrite).unwrap();
+    let read = |offset| file.read_at(&mut [0; 96], offset).map_err(|error| error.raw_os_error());
+    assert_eq!([read(4000), read(4001)], [Ok(96), Err(Some(EIO))]);
+    file.write_at(&[2; 4095], 4096).unwrap();
+    assert_eq!(read(4096), Err(Some(EIO)));
+    file.write_at(&[2; 4096], 4096).unwrap();
+    assert_eq!(read(4096), Ok(96));
+}

@@ -306,3 +306,25 @@ fn record_sums_are_the_same_from_checksums_and_from_the_file() {
     assert_eq!(found, sums(false));
     assert_eq!(found.map(|records| records.len()), [28, 3, 9, 4]);
 }
+
+#[test]
+fn a_page_that_the_disk_cannot_read_is_reported_as_that() {
+    let disk = filled();
+    let (backend, _committer) = open(&disk);
+    let value = format!("value {REVISIONS:050}");
+    let file = disk.read_file(Path::new(DB)).unwrap();
+    let copies = file
+        .windows(value.len())
+        .enumerate()
+        .filter(|(_, bytes)| *bytes == value.as_bytes());
+    let offset = Vec::from_iter(copies.map(|(at, _)| at as u64));
+    assert_eq!(offset.len(), 1, "only the last commit has this value");
+    disk.fail_page(Path::new(DB), offset[0]);
+    assert_eq!(backend.damage(), None);
+    backend.read_keys(&backend.view(), &mut |_, _| {}).unwrap_err();
+    let damage = backend.damage().unwrap();
+    assert!(
+        damage.contains(&format!("cannot read the database at byte {}", offset[0] / 4096 * 4096)),
+        "{damage}"
+    );
+}
