@@ -114,6 +114,12 @@ give_to_etcd() { # DIRECTORY
   etcd_can -w "$1" || fail "the user etcd cannot write to $1. Check the owners and modes with: namei -l $1"
 }
 
+# They belong to root on a new volume, and to a former user ID after a reinstallation.
+prepare_directories() {
+  etcd_can -w /var/lib/etcd || install -d -o etcd -g "$(id -g etcd)" -m 700 /var/lib/etcd
+  for directory in "$data" ${wal:+"$wal"}; do give_to_etcd "$directory"; done
+}
+
 await_mounts() {
   directories=$(installed ETCD_DATA_DIR && echo && installed ETCD_WAL_DIR)
   install -d -m 755 /etc/systemd/system/etcd.service.d
@@ -174,6 +180,12 @@ renew() {
     check_not_outdated
     [ $is_moving = yes ] || check_address
   fi
+  data=$(installed ETCD_DATA_DIR) wal=$(installed ETCD_WAL_DIR)
+  # A member that is being replaced may have new disks.
+  if [ "${data#/}" != "$data" ] && [ ! -e "$data/member" ]; then
+    for directory in "$data" ${wal:+"$wal"}; do check_mounted "$directory"; done
+    prepare_directories
+  fi
   install_certificates
   echo "Installed the certificates of $name. Quorate uses them at once; etcd needs a restart to trust another CA."
   # These act only if the member loses its data, and then make it find its cluster instead of forming another.
@@ -183,7 +195,6 @@ renew() {
     adopt ETCD_LISTEN_CLIENT_URLS ETCD_ADVERTISE_CLIENT_URLS ETCD_LISTEN_PEER_URLS ETCD_INITIAL_ADVERTISE_PEER_URLS ETCD_INITIAL_CLUSTER
   await_mounts
   is_same etcd.conf || echo "$settings differs from the one here, and was kept."
-  data=$(installed ETCD_DATA_DIR)
   [ ! -d "$data/member" ] || etcd_can -w "$data/member" ||
     echo "Warning: the user etcd cannot write to its data, so the member cannot start. Run: chown -R etcd: /var/lib/etcd '$data'"
   systemctl is-active --quiet etcd || echo "The member is not running, or not ready. To start it: systemctl enable --now etcd"
@@ -234,9 +245,7 @@ set_up() {
   fi
 
   getent passwd etcd >/dev/null || useradd --system --user-group --home-dir /var/lib/etcd --shell /usr/sbin/nologin etcd
-  # It belongs to root on a new volume, and to a former user ID after a reinstallation.
-  etcd_can -w /var/lib/etcd || install -d -o etcd -g "$(id -g etcd)" -m 700 /var/lib/etcd
-  for directory in "$data" ${wal:+"$wal"}; do give_to_etcd "$directory"; done
+  prepare_directories
   [ -d /etc/etcd ] || install -d -m 755 /etc/etcd
   install_certificates
   [ -n "$unit" ] || install -m 644 etcd.service /etc/systemd/system/etcd.service
