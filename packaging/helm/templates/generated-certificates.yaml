@@ -10,6 +10,10 @@
 {{- $renewal := add $now (mul $authorityDays 43200) }}
 {{- $ca := "" }}
 {{- if not $old }}
+{{- $issued := lookup "v1" "Secret" $.Release.Namespace (print $.Facts.fullname (eq . "ca" | ternary "-server" "-peer")) }}
+{{- if and (dig "metadata" "annotations" "quorate/subject" "" $issued) (not $.Values.safety.force) }}
+{{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, run this, and ignore the objects that already exist: helm get manifest %s -n %s | kubectl create -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
+{{- end }}
 {{- $ca = genCA $name $authorityDays }}
 {{- else }}
 {{- /* The chart of 0.2.0 wrote no annotation. */}}

@@ -72,6 +72,8 @@ def password(lab, cache, references):
     say("after the loss of all volumes, the first response of each member demands a login")
     imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
     assert imported.endswith("\n2\n"), imported
+    refusal = first.run("kubectl delete secret store-peer-ca; helm upgrade store packaging/helm --values values.yaml 2>&1", check=False)
+    assert "store-peer-ca created" in first.run(refusal.split("already exist: ")[1].splitlines()[0], check=False), refusal
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
     first.run("kubectl delete statefulset store --cascade=foreground")
     without_login = "rbac.enabled=false,rbac.rootPassword=,storage.claimName=second"

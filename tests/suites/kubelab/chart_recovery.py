@@ -24,6 +24,7 @@ def recovery(lab, cache, _):
             store.lose_volume(ordinal)
         first.run("kubectl uncordon n1 n2 n3")
         until("a cluster without a ready pod", lambda: len(store.pods()) == 3 and not store.ready())
+        assert int(store.follow("Recover without a backup", pod="store-1").split()[-1]) > 3
         store.refused_upgrade("--set replicas=1", "recover.claim")
         store.refused_upgrade("--set recover.claim=data-store-1", "storage.claimName")
         store.set(storage={"claimName": "second"})
@@ -32,7 +33,7 @@ def recovery(lab, cache, _):
         store.refused_upgrade("--set recover.claim=data-store-0", "store-restore")
         store.refused_upgrade("--set recover.claim=data-store-1", "left from a failed restore")
         first.run("kubectl delete job store-restore; kubectl delete pvc second-store-0")
-        store.follow("Recover without a backup", claim="data-store-1")
+        store.follow("Recover without a backup", 1, claim="data-store-1")
         store.voters(3)
     pods = store.pods()
     store.upgrade()
