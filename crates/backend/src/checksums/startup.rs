@@ -33,6 +33,34 @@ pub(crate) struct Started {
     pub is_scanned: bool,
 }
 
+/// How a database relates to the checksums that have its fingerprint.
+enum Match {
+    SameCommit,
+    /// Damage can explain the difference, so a scan must check the keys against the checksums.
+    Differs,
+    /// Small or defragmented databases can share a fingerprint.
+    OtherCommit,
+}
+
+/// `may_be_other` says that the checksums were ahead of the database, or that a tool has created the database since.
+fn compare(base: &bolt::ReadTx, sums: &Sums, may_be_other: bool) -> Result<Match, BackendError> {
+    let has_other_index = schema::read_applied(base)?.map_or(0, |(index, _)| index.0) != sums.consistent_index;
+    let has_other_revision = open::newest_revision(base).ok().flatten().map(Position::of) != sums.table.last();
+    // Damage does not explain another index together with a second difference.
+    if has_other_index && (has_other_revision || may_be_other) {
+        return Ok(Match::OtherCommit);
+    }
+    if sum_small_buckets(base)? != sums.small {
+        return Err(BackendError::Damaged(SMALL_BUCKETS_DIFFER.to_owned()));
+    }
+    open::require_buckets(base)?;
+    Ok(if has_other_index || has_other_revision {
+        Match::Differs
+    } else {
+        Match::SameCommit
+    })
+}
+
 impl Startup {
     /// It must precede any commit, which would make the file stale and so hide the damage.
     ///
@@ -48,25 +76,14 @@ impl Startup {
         let base = &db.begin_read();
         let is_replaced = disk.is_created_after(database, &options.path);
         let mut journal = Journal::new(disk, options);
-        let mut used = None;
-        let mut stored = journal.load(db, is_read_only).map(|(sums, pages)| {
-            used = pages;
-            sums
-        });
-        if let Ok(sums) = &stored {
-            let index = schema::read_applied(base)?.map_or(0, |(index, _)| index.0);
-            let newest = open::newest_revision(base).ok().flatten().map(Position::of);
-            used.take_if(|_| index != sums.consistent_index || newest != sums.table.last());
-            // Small or defragmented databases can share a fingerprint. Damage does not explain another index together
-            // with a second difference, or in a database that a tool has created since.
-            if index != sums.consistent_index && (journal.was_ahead || newest != sums.table.last() || is_replaced) {
-                stored = Err(Unusable::Stale);
-            } else if sum_small_buckets(base)? != sums.small {
-                return Err(BackendError::Damaged(SMALL_BUCKETS_DIFFER.to_owned()));
-            } else {
-                open::require_buckets(base)?;
-            }
-        }
+        let (stored, used) = match journal.load(db, is_read_only) {
+            Err(unusable) => (Err(unusable), None),
+            Ok((sums, used)) => match compare(base, &sums, journal.was_ahead || is_replaced)? {
+                Match::SameCommit => (Ok(sums), used),
+                Match::Differs => (Ok(sums), None),
+                Match::OtherCommit => (Err(Unusable::Stale), None),
+            },
+        };
         Ok(Startup {
             journal,
             stored,
