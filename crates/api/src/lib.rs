@@ -8,7 +8,6 @@ pub mod canonical;
 mod deprecated;
 pub mod error;
 pub mod ids;
-#[doc(hidden)]
 pub mod internal;
 pub mod limits;
 pub mod methods;

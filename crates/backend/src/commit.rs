@@ -91,7 +91,6 @@ impl Committer {
 
     /// Each commit also does a step of a pending rewrite of the checksum file. Call this instead while there is nothing
     /// to commit, so that the rewrite ends.
-    #[doc(hidden)]
     pub fn continue_checksum_rewrite(&mut self) {
         if self.failed {
             return;
@@ -130,25 +129,21 @@ impl Committer {
     }
 
     /// What the next [`Committer::reclaim`] reads, for another thread to load first.
-    #[doc(hidden)]
     pub fn reclaim_reads(&self, max_pages: usize) -> bolt::internal::ReclaimReads {
         let shared = self.slot.load();
         shared.db.reclaim_reads(step_pages(&shared.db, max_pages))
     }
 
     /// See [`bolt::Db::end_reclaim`].
-    #[doc(hidden)]
     pub fn end_reclaim(&mut self) {
         self.slot.load().db.end_reclaim();
     }
 
-    #[doc(hidden)]
     pub fn set_rewrite_policy(&mut self, policy: RewritePolicy) {
         self.rewrite_policy = policy;
     }
 
     /// See [`bolt::Db::reserve`].
-    #[doc(hidden)]
     pub fn reserve(&mut self, bytes: u64) {
         self.slot.load().db.reserve(bytes);
     }

@@ -35,13 +35,11 @@ impl<'v> KeyReader<'v> {
     }
 
     /// Whether reading this revision would wait for the disk.
-    #[doc(hidden)]
     pub fn is_cold(&self, key: RevisionKey) -> bool {
         self.find_pending(key).is_none() && key.with_bytes(|key| self.bucket.warm_only(true).get(key)).is_err()
     }
 
     /// The length of a revision's value, if that is known without the file.
-    #[doc(hidden)]
     pub fn value_len(&self, key: RevisionKey) -> Option<usize> {
         if let Some(pending) = self.find_pending(key) {
             return Some(pending?.as_slice().len());
@@ -51,7 +49,6 @@ impl<'v> KeyReader<'v> {
     }
 
     /// Whether a lookup finds this revision in the file, intact or not, so that a commit can delete it.
-    #[doc(hidden)]
     pub fn is_stored(&self, key: RevisionKey) -> bool {
         matches!(key.with_bytes(|bytes| self.bucket.get(bytes)), Ok(Some(_)))
     }
@@ -89,7 +86,6 @@ impl<'v> KeyReader<'v> {
     }
 
     /// Starts reading the first of these revisions that are not in memory.
-    #[doc(hidden)]
     pub fn prefetch(&self, keys: impl Iterator<Item = RevisionKey>) {
         self.prefetch_group(keys);
     }
@@ -165,7 +161,6 @@ impl<'v> AscendingReader<'v> {
     }
 
     /// As [`AscendingReader::get`]. If the revision is cold, it is read together with some that the caller needs next.
-    #[doc(hidden)]
     pub fn get_before<I: Iterator<Item = RevisionKey>>(
         &mut self,
         key: RevisionKey,

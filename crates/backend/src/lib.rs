@@ -23,7 +23,6 @@ mod checksums;
 mod commit;
 mod deprecated;
 mod error;
-#[doc(hidden)]
 pub mod internal;
 mod keys;
 mod leaves;
@@ -187,7 +186,6 @@ impl Backend {
 
     /// As [`Backend::read_keys`], for a caller that can use an outline instead of a corrupt value. After an error, also
     /// one from `visit`, the checksum file is unchanged.
-    #[doc(hidden)]
     pub fn read_records<'v, E: From<BackendError>>(
         &self,
         view: &'v ReadView,
@@ -237,7 +235,6 @@ impl Backend {
     }
 
     /// Describes the first page that the disk has failed to read. Reads have seen zeros instead.
-    #[doc(hidden)]
     pub fn read_error(&self) -> Option<String> {
         let offset = self.slot.load().db.unreadable_offset()?;
         Some(format!("the disk cannot read the database at byte {offset} (SIGBUS)"))
@@ -255,7 +252,6 @@ impl Backend {
 
     /// Ends the rewrites of this database's checksum file. Call it before another database opens in the same directory,
     /// because the rewrites of both would use one temporary name. It waits for a step in progress.
-    #[doc(hidden)]
     pub fn retire_checksum_file(&self) {
         self.slot.load().journal().inspect(|journal| journal.lock().retire());
     }

@@ -55,7 +55,6 @@ impl ReadView {
     ///
     /// # Errors
     /// A record is damaged.
-    #[doc(hidden)]
     pub fn scan_history(&self, from: Revision, to: Revision, visit: Visit<'_>) -> Result<(), BackendError> {
         let Some(checks) = self.checks() else {
             return self.scan(Bucket::Key, &from.to_key(), &to.to_key(), visit);

@@ -169,7 +169,6 @@ impl Db {
     }
 
     /// See [`world::DiskFile::unreadable_offset`].
-    #[doc(hidden)]
     pub fn unreadable_offset(&self) -> Option<u64> {
         self.handle.file.unreadable_offset()
     }

@@ -35,7 +35,6 @@ impl PageError {
     }
 
     /// Whether this is no corruption: a [`crate::Bucket::warm_only`] lookup would have had to wait for the disk.
-    #[doc(hidden)]
     pub fn is_cold(&self) -> bool {
         self.0.is_cold
     }

@@ -17,7 +17,6 @@ pub(crate) const PLACE: Range<usize> = META_BYTES..META_BYTES + size_of::<Label>
 
 impl Db {
     /// As [`Db::announce_commits`], and gives each commit the label that `announce` returns.
-    #[doc(hidden)]
     pub fn label_commits(&self, announce: impl FnMut(Announcement) -> Label + Send + 'static) {
         self.writer.lock().announce = Some(Box::new(announce));
     }
@@ -26,7 +25,6 @@ impl Db {
     ///
     /// # Errors
     /// From the disk.
-    #[doc(hidden)]
     pub fn label(&self) -> io::Result<Label> {
         let version = self.current();
         let offset = version.meta.page() * version.handle.page_size as u64 + PLACE.start as u64;

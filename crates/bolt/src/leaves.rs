@@ -7,7 +7,6 @@ use crate::Bucket;
 use crate::page::{ELEMENT, HEADER, MAX_DEPTH, PageId};
 use crate::version::Version;
 
-#[doc(hidden)]
 pub struct Leaves<'t> {
     version: &'t Version,
     pub(crate) root: PageId,
@@ -34,7 +33,6 @@ pub fn leaf_bytes(records: impl Iterator<Item = u32>) -> u64 {
 
 impl<'t> Bucket<'t> {
     /// `None` for an inline bucket, and for a corrupt one, which a lookup then reports.
-    #[doc(hidden)]
     pub fn leaves(&self) -> Option<Leaves<'t>> {
         let (version, root) = (self.version, self.root_page());
         let mut node = version.node(root).ok()?;

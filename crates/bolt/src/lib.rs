@@ -36,7 +36,6 @@ mod deprecated;
 mod error;
 mod freelist;
 mod image;
-#[doc(hidden)]
 pub mod internal;
 mod label;
 mod layout;

@@ -159,7 +159,6 @@ impl<'t> Bucket<'t> {
 
     /// With `true`, lookups and cursors fail at a page that is not in memory ([`PageError::is_cold`]), also in nested
     /// buckets.
-    #[doc(hidden)]
     #[must_use]
     pub fn warm_only(self, is_warm_only: bool) -> Bucket<'t> {
         Bucket { is_warm_only, ..self }

@@ -93,7 +93,6 @@ impl Writer {
 
 impl Db {
     /// Abandons a defragmentation that is not `done`.
-    #[doc(hidden)]
     pub fn end_reclaim(&self) {
         self.writer.lock().end_reclaim();
     }
@@ -219,7 +218,6 @@ impl Db {
 
     /// Keeps `bytes` of disk space allocated beyond the end of the file, and releases any more. This is only advice to
     /// the file system.
-    #[doc(hidden)]
     pub fn reserve(&self, bytes: u64) {
         let writer = self.writer.lock();
         // Setting the same length releases the blocks beyond it.

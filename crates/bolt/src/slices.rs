@@ -115,7 +115,6 @@ impl<'t> Bucket<'t> {
     }
 
     /// Reads one slice of the elements from `from` on, and checks that a lookup would find each of them.
-    #[doc(hidden)]
     pub fn checked_slice(&self, from: &[u8]) -> Result<LeafSlice<'t>, PageError> {
         let version = self.version;
         let (mut leaves, mut bytes) = (Vec::new(), 0);

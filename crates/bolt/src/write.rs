@@ -165,7 +165,6 @@ impl<'db> WriteTx<'db> {
 
     /// Deletes all keys of the leaf for `key` without reading it. A [`crate::internal::Survey`] must have proved that
     /// it has these pages.
-    #[doc(hidden)]
     pub fn delete_leaf(&mut self, bucket: BucketId, key: &[u8], pages: std::ops::Range<u64>) -> Result<(), TxError> {
         let at = self.bucket_index(bucket);
         self.buckets[at].dirty = true;

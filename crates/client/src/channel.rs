@@ -213,7 +213,6 @@ impl Client {
     }
 
     /// Returns a clone that sends another caller's metadata, including its token.
-    #[doc(hidden)]
     #[must_use]
     pub fn forwarding(&self, metadata: Metadata) -> Client {
         Client {

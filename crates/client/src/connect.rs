@@ -151,7 +151,6 @@ impl TlsConnector {
     ///
     /// # Errors
     /// The handshake fails.
-    #[doc(hidden)]
     pub async fn server_validity(
         &self,
         endpoint: &Endpoint,

@@ -31,24 +31,20 @@ const QUEUEING: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Camp
 
 impl Client {
     /// For a proxy: picks members at random, and monitors even a single endpoint.
-    #[doc(hidden)]
     pub fn spread(&self) {
         self.connections().dialer.is_shuffled.store(true, Ordering::Relaxed);
         self.connections().enable_monitor();
     }
 
-    #[doc(hidden)]
     pub fn log_failovers(&self, log: fn(Failover<'_>)) {
         *self.connections().log.lock() = log;
     }
 
-    #[doc(hidden)]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         self.connections().dialer.endpoints.lock().clone()
     }
 
     /// Replaces the endpoints of later connections. The current one stays while its member serves.
-    #[doc(hidden)]
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         *self.connections().dialer.endpoints.lock() = endpoints;
     }
@@ -135,7 +131,6 @@ impl Client {
     ///
     /// # Errors
     /// `Unavailable` if no endpoint is reachable. The receiver reports all other errors.
-    #[doc(hidden)]
     pub async fn server_stream<A: Message + Default>(
         &self,
         path: &'static str,

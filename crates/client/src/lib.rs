@@ -16,7 +16,6 @@ mod deprecated;
 mod endpoint;
 mod failover;
 pub mod http1;
-#[doc(hidden)]
 pub mod internal;
 mod lease;
 pub mod net;

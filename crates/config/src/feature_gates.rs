@@ -122,7 +122,6 @@ impl FeatureGates {
         Ok(())
     }
 
-    #[doc(hidden)]
     pub fn is_enabled(&self, feature: Feature) -> bool {
         match feature {
             // It costs one request per member and compaction, so it runs unless it is turned off.

@@ -12,7 +12,6 @@ pub mod feature_gates;
 pub mod flags;
 mod former;
 pub mod help;
-#[doc(hidden)]
 pub mod internal;
 mod listeners;
 mod load;

@@ -245,15 +245,12 @@ pub struct Config {
     pub max_cluster_version: String,
     pub scrub_interval: GoDuration,
     /// This member is a learner on trial, which must not affect its cluster.
-    #[doc(hidden)]
     pub shadow: bool,
     /// This member is meant to stay a learner.
     pub standby: bool,
     pub stay_when_removed: bool,
-    #[doc(hidden)]
     pub strict_bootstrap: bool,
     /// Empty leaves authentication as it is.
-    #[doc(hidden)]
     pub bootstrap_auth_dir: String,
     /// The member's failure domain; empty if it is not known.
     pub zone: String,

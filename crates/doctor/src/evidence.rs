@@ -38,7 +38,6 @@ pub struct Evidence {
     /// Why another member returned none.
     pub hash_error: String,
     /// The `https` peer URLs, if the doctor has a client certificate.
-    #[doc(hidden)]
     pub peer_ports: Vec<PeerPort>,
 }
 
@@ -105,7 +104,6 @@ pub struct Probe {
     /// The expiry of the certificate that it serves, in Unix time.
     pub certificate_expiry_seconds: Option<i64>,
     /// From when that certificate is valid.
-    #[doc(hidden)]
     pub certificate_start_seconds: Option<i64>,
     /// The key through which Kubernetes compacts exists.
     pub is_kubernetes: bool,
@@ -116,7 +114,6 @@ pub struct Probe {
     /// The members that responded here, each with its cluster's ID if that is known.
     pub responders: BTreeMap<String, String>,
     /// How the servers that responded here list themselves.
-    #[doc(hidden)]
     pub identities: BTreeSet<Identity>,
     /// It lists proxies in place of members.
     pub is_proxy: bool,

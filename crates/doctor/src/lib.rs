@@ -13,7 +13,6 @@ mod cluster;
 mod details;
 mod evidence;
 mod headline;
-#[doc(hidden)]
 pub mod internal;
 mod margin;
 mod metrics;

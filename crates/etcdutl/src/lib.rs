@@ -26,7 +26,6 @@ mod disk_test;
 mod failure;
 mod files;
 pub mod hashkv;
-#[doc(hidden)]
 pub mod internal;
 pub mod keys;
 pub mod log;

@@ -16,7 +16,6 @@ mod gateway;
 mod golden_tests;
 pub mod grpc;
 pub mod health;
-#[doc(hidden)]
 pub mod internal;
 mod large_response;
 pub mod response;

@@ -139,7 +139,6 @@ pub trait StatusSource: Send + Sync + 'static {
         "null".to_owned()
     }
     /// As [`StatusSource::raft_status`], for a source that has to ask for it.
-    #[doc(hidden)]
     fn fetch_raft_status(&self) -> BoxFuture<String> {
         Box::pin(std::future::ready(self.raft_status()))
     }

@@ -1,6 +1,5 @@
 //! The process and its host: systemd notification, resource limits, sizing, and failpoints in test builds.
 
-#[doc(hidden)]
 pub mod internal;
 mod oom;
 mod sizing;

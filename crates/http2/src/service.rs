@@ -146,7 +146,6 @@ impl Metadata {
     }
 
     /// Whether the connection sent a request before it acknowledged the server's SETTINGS, as nginx does.
-    #[doc(hidden)]
     pub fn has_skipped_handshake(&self) -> bool {
         self.has_skipped_handshake
     }

@@ -6,6 +6,7 @@ pub use crate::bootstrap::default_member::check_not_default_member;
 pub use crate::bootstrap::unsynced::open_keeping_cache;
 pub use crate::fitness::limiter::OUTAGE_ELECTIONS;
 pub use crate::replicate::wal_surveyor::{WalSurveyor, segments_from};
+pub use crate::{lease_call, lifecycle, shadow, succession};
 
 pub mod assessment {
     pub use crate::bootstrap::assessment::*;
@@ -15,28 +16,12 @@ pub mod budget {
     pub use crate::maintenance::budget::*;
 }
 
-pub mod lease_call {
-    pub use crate::lease_call::*;
-}
-
-pub mod lifecycle {
-    pub use crate::lifecycle::*;
-}
-
 pub mod parts {
     pub use crate::snapshot::parts::{PART_BYTES, encode, places};
 }
 
 pub mod recheck {
     pub use crate::maintenance::recheck::*;
-}
-
-pub mod shadow {
-    pub use crate::shadow::*;
-}
-
-pub mod succession {
-    pub use crate::succession::*;
 }
 
 pub mod pacing {

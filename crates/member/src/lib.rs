@@ -15,9 +15,9 @@
 //! 3. One thread at a time runs [`driver::ApplyStage`] on the commands that [`driver::route`] derives from those
 //!    effects, and carries out the resulting effects in order.
 //! 4. Any thread reads [`handles::Handles`], and steps the state machines of single requests and of background work:
-//!    [`admission::gate`], [`prefix_quota`], `lease_call`, [`cluster::guards`], [`removal`] and [`maintenance`].
+//!    [`admission::gate`], [`prefix_quota`], [`lease_call`], [`cluster::guards`], [`removal`] and [`maintenance`].
 //!
-//! `lifecycle::Lifecycle` decides when those steps begin and end, and repairs or joins in between.
+//! [`lifecycle::Lifecycle`] decides when those steps begin and end, and repairs or joins in between.
 
 pub mod admission;
 pub mod alarms;
@@ -32,12 +32,11 @@ pub mod duties;
 mod entry;
 pub mod fitness;
 pub mod handles;
-#[doc(hidden)]
 pub mod internal;
 pub mod join;
-mod lease_call;
+pub mod lease_call;
 pub mod lessor;
-mod lifecycle;
+pub mod lifecycle;
 pub mod limits;
 pub mod maintenance;
 pub mod nospace;
@@ -49,10 +48,10 @@ pub mod repair;
 pub mod replicate;
 mod replication;
 pub mod request;
-mod shadow;
+pub mod shadow;
 pub mod snapshot;
 pub mod stats;
-mod succession;
+pub mod succession;
 mod wal_extent;
 
 pub use api::methods;

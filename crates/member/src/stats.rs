@@ -72,7 +72,6 @@ impl Progress {
 
     /// Postpones disk snapshots while a repair fetches a copy of the database. After a snapshot beyond the copy's index,
     /// the WAL could not continue from the copy.
-    #[doc(hidden)]
     pub fn hold_snapshots(&self, holds: bool) {
         self.holds_snapshots.store(holds, Ordering::SeqCst);
     }
@@ -82,7 +81,6 @@ impl Progress {
     }
 
     /// Makes a disk snapshot due as soon as this index is applied.
-    #[doc(hidden)]
     pub fn want_snapshot(&self, index: u64) {
         self.wanted_snapshot.store(index, Ordering::Release);
     }
@@ -174,7 +172,6 @@ impl Progress {
     }
 
     /// For how long the oldest sync, write or read index of this member has waited.
-    #[doc(hidden)]
     pub fn longest_wait(&self) -> Duration {
         *self.longest_wait.lock()
     }
@@ -208,7 +205,6 @@ impl Progress {
     }
 
     /// The driver reports the free and the total bytes of the WAL's file system; zeros if it cannot measure them.
-    #[doc(hidden)]
     pub fn note_wal_space(&self, available: u64, total: u64) {
         let (least, most) = crate::limits::WAL_RESERVE_BYTES;
         self.is_wal_disk_short

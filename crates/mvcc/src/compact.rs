@@ -149,7 +149,6 @@ impl CompactJob {
     }
 
     /// How many times it has deleted `--compaction-batch-limit` records.
-    #[doc(hidden)]
     pub fn full_batches(&self) -> u64 {
         self.deleted / self.batch_limit as u64
     }
@@ -161,7 +160,6 @@ impl CompactJob {
 
     /// Whether the caller should wait for a commit before the next step. A larger commit would grow the file, or delay
     /// others that wait for it.
-    #[doc(hidden)]
     pub fn needs_commit(&self) -> bool {
         !self.is_within_slice() && (self.needs_commit || self.core.backend.should_commit())
     }

@@ -61,13 +61,11 @@ impl Reader<'_> {
 
 impl Store {
     /// Whether applying a put reads nothing from the disk.
-    #[doc(hidden)]
     pub fn is_put_warm(&self, put: &PutRequest) -> bool {
         !reads_previous(put) || self.holds(|reader| reader.is_warm(reader.revision_of(&put.key, 0)))
     }
 
     /// The same for a transaction without ranges.
-    #[doc(hidden)]
     pub fn is_txn_warm(&self, txn: &TxnRequest) -> bool {
         self.holds(|reader| reader.is_txn_warm(txn))
     }

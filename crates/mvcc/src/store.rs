@@ -277,7 +277,6 @@ impl Store {
     }
 
     /// Fails as a Txn would if it were applied now, except for a missing lease. Changes nothing.
-    #[doc(hidden)]
     pub fn validate_txn(&self, request: &TxnRequest) -> Result<(), MvccError> {
         let core = self.inner.core.load();
         core.read(0, |reader| txn::check(reader, request, &txn::path(reader, request)?, None))

@@ -173,7 +173,6 @@ impl Writer {
     }
 
     /// While this is set, responses lack their ranges and previous pairs, and the writer does not read those.
-    #[doc(hidden)]
     pub fn set_response_unused(&mut self, is_unused: bool) {
         self.is_response_unused = is_unused;
     }

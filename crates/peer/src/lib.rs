@@ -14,7 +14,6 @@ mod deprecated;
 mod direct_write;
 mod handler;
 mod hooks;
-#[doc(hidden)]
 pub mod internal;
 mod notes;
 mod parts;

@@ -8,7 +8,6 @@ mod background;
 mod backup;
 mod deprecated;
 pub mod grpc;
-#[doc(hidden)]
 pub mod internal;
 pub mod node;
 mod peer_client;

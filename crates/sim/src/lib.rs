@@ -12,6 +12,5 @@ pub mod backups;
 pub mod checkers;
 pub mod cluster;
 mod deprecated;
-#[doc(hidden)]
 pub mod internal;
 pub mod recovery;

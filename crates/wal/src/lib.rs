@@ -7,7 +7,6 @@
 mod codec;
 mod deprecated;
 mod error;
-#[doc(hidden)]
 pub mod internal;
 mod names;
 mod open;

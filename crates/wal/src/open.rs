@@ -169,7 +169,6 @@ impl Scanned {
     ///
     /// # Errors
     /// Corruption other than a torn write, or an I/O error.
-    #[doc(hidden)]
     pub fn inspect(disk: &DynDisk, dir: &Path, start: &walpb::Snapshot) -> Result<Scanned, WalError> {
         let names = select_segments(segments(disk, dir)?, start.index(), dir)?;
         Scanned::replay(disk, dir, start, Records::at_start(open_all(disk, dir, &names)?)?)
@@ -193,7 +192,6 @@ impl Scanned {
 
     /// # Errors
     /// Every WAL starts with metadata. Without it, these files are not a WAL.
-    #[doc(hidden)]
     pub fn content(&self) -> Result<Content<'_>, WalError> {
         let metadata = self.replay.metadata.as_ref();
         Ok(Content {

@@ -75,7 +75,6 @@ impl Records {
     ///
     /// # Errors
     /// If one cannot be opened.
-    #[doc(hidden)]
     pub fn open_live(
         disk: &DynDisk,
         dir: &Path,

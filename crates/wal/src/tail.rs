@@ -64,7 +64,6 @@ impl Tail {
     ///
     /// # Errors
     /// As for [`Tail::read`], if there is no such entry. A repetition then reads the same bytes.
-    #[doc(hidden)]
     pub fn read_until_error(&mut self, applied: (u64, u64), max_bytes: usize) -> Result<Vec<Entry>, WalError> {
         let mut buffer = EntryBuffer::new(self.next, max_bytes);
         match self.fill(&mut buffer, applied) {

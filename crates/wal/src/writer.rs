@@ -219,7 +219,6 @@ impl Wal {
     ///
     /// # Errors
     /// As [`Wal::append`].
-    #[doc(hidden)]
     pub fn start_segment(&mut self) -> Result<u64, WalError> {
         self.check_not_poisoned()?;
         let index = self.last_index + 1;

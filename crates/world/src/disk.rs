@@ -52,17 +52,14 @@ pub trait Disk: Send + Sync + 'static {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// The bytes that can still be written to the file system of `path`.
-    #[doc(hidden)]
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Whether the file at `path` was created after the last write to `other`. False if that is unknown.
-    #[doc(hidden)]
     fn is_created_after(&self, _path: &Path, _other: &Path) -> bool {
         false
     }
     /// Reads a range of a file from the device, bypassing the page cache. It fails if the file system cannot do that.
-    #[doc(hidden)]
     fn read_uncached(&self, path: &Path, bytes: Range<u64>) -> io::Result<Vec<u8>> {
         let mut content = vec![0; (bytes.end - bytes.start) as usize];
         self.open(path, OpenMode::Read)?.read_exact_at(&mut content, bytes.start)?;
@@ -83,7 +80,6 @@ pub trait Disk: Send + Sync + 'static {
     }
 
     /// As [`Disk::create_dir_all`], and syncs each new directory entry. An error comes with the directory that failed.
-    #[doc(hidden)]
     fn create_dir_durably<'p>(&self, path: &'p Path, mode: u32) -> Result<(), (&'p Path, io::Error)> {
         let with_path = |error: io::Error| (path, error);
         // The last ancestor of a relative path is empty, and stands for the working directory.
@@ -120,12 +116,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn settle(&self) -> io::Result<()>;
     /// As [`DiskFile::settle`], for a caller with proof that the cache equals the disk outside these ranges. The other
     /// pages may stay cached.
-    #[doc(hidden)]
     fn settle_ranges(&self, _ranges: &[Range<u64>]) -> io::Result<()> {
         self.settle()
     }
     /// Asks the kernel to drop the file's synced pages from the page cache.
-    #[doc(hidden)]
     fn evict(&self) {}
     /// Starts writeback of a range, so that a later sync has less to do. Guarantees nothing.
     fn begin_sync(&self, _offset: u64, _len: u64) {}
@@ -156,7 +150,6 @@ pub trait DiskFile: Send + Sync + 'static {
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>>;
     /// The first page that the disk has failed to read for a map. The map shows zeros there, until the page is written.
     /// Without [`crate::internal::survive_read_errors`], such a failure ends the process.
-    #[doc(hidden)]
     fn unreadable_offset(&self) -> Option<u64> {
         None
     }
@@ -218,13 +211,11 @@ pub trait Map: Send + Sync + 'static {
     fn read_ahead(&self, bytes: Range<usize>);
 
     /// Whether the byte at `offset` is known to be in memory, so that reading it does not wait for the disk.
-    #[doc(hidden)]
     fn is_cached(&self, _offset: usize) -> bool {
         false
     }
 
     /// Whether the whole range was in memory a moment ago. It is cheap enough for each page of a lookup.
-    #[doc(hidden)]
     fn is_warm(&self, _bytes: Range<usize>) -> bool {
         true
     }

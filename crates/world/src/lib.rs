@@ -9,7 +9,6 @@ mod deprecated;
 mod disk;
 pub mod fail;
 pub mod interleave;
-#[doc(hidden)]
 pub mod internal;
 pub mod os;
 pub mod recovery;

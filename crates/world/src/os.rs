@@ -41,7 +41,6 @@ impl OsDisk {
     }
 
     /// Whether a writable file stays in memory while it is mapped, for `--memory-mlock`.
-    #[doc(hidden)]
     #[must_use]
     pub fn locking_maps(self, locks_maps: bool) -> OsDisk {
         OsDisk { locks_maps, ..self }

@@ -85,7 +85,6 @@ impl Certificate {
     }
 
     /// The start of its validity, in Unix time.
-    #[doc(hidden)]
     pub fn valid_from(&self) -> i64 {
         self.not_before
     }
@@ -111,7 +110,6 @@ impl Certificate {
     }
 
     /// The issuer's common name, or else its whole name, and bytes that tell it from another CA of that name.
-    #[doc(hidden)]
     pub fn describe_issuer(&self) -> (String, Vec<u8>) {
         let (_, parsed) = X509Certificate::from_der(&self.der).expect("it was parsed before");
         let common_name = parsed.issuer.iter_common_name().last().and_then(|name| name.as_str().ok());

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use member::bootstrap::repair::Identity;
 use member::bootstrap::{self, Config, ExistingCluster, derive_ids};
 use member::cluster::Member;
-use member::internal::lifecycle::{
+use member::join::{Admissions, Admit};
+use member::lifecycle::{
     Action, Damage, Entry, Event, Lifecycle, Local, Observation, Offer, Part, Response, Settings, Status, Survey, Task,
     token_hash,
 };
-use member::join::{Admissions, Admit};
 use member::repair::{Evidence, Quarantine};
 use prost::Message;
 use service::internal::messages::{self, JoinRequest};

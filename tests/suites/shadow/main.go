@@ -163,6 +163,7 @@ func tooSmallForSnapshot(t *trial) {
 		failures := func() float64 { return t.votersMetric("etcd_network_snapshot_send_failures") }
 		log := filepath.Join(t.LogDir, "shadow.log")
 		t.shadow.Await("gives up", func() bool { return strings.Contains(string(must(os.ReadFile(log))), "cannot store") })
+		t.shadow.Await("reports its silence", func() bool { return metric(t.shadow, `quorate_state{state="silent"}`) == 1 })
 		t.expectDoctor("WARNING shadow-failed")
 		before := failures()
 		t.expectDoctor("WARNING shadow-failed")

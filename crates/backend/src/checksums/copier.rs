@@ -28,7 +28,6 @@ impl Drop for SharedRewrite {
 
 impl Backend {
     /// Copies one slice for a rewrite of the checksum file, and blocks no commit. Returns whether there was any.
-    #[doc(hidden)]
     pub fn copy_checksums(&self) -> bool {
         let shared = self.slot.load_full();
         let Some(mut journal) = shared.journal().map(Mutex::lock) else {

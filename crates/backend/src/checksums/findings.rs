@@ -60,7 +60,6 @@ impl Backend {
     }
 
     /// Syncs the checksum file now and with each commit, as after a read that finds damage.
-    #[doc(hidden)]
     pub fn suspect_damage(&self) {
         if let Some(checks) = self.slot.load().checks() {
             checks.suspect();
@@ -68,19 +67,16 @@ impl Backend {
     }
 
     /// The damage has had an effect that lasts until the database is opened again, so no check disproves it.
-    #[doc(hidden)]
     pub fn confirm_damage(&self) {
         self.with_findings(|state| (state.is_final, state.is_disproved) = (true, false));
     }
 
     /// Whether a check of the disk has passed, and no read has failed since it began.
-    #[doc(hidden)]
     pub fn is_damage_disproved(&self) -> bool {
         self.read_error().is_none() && self.with_findings(|state| state.is_disproved)
     }
 
     /// Returns [`Backend::is_damage_disproved`], and uses that proof up, so that it ends only one quarantine.
-    #[doc(hidden)]
     pub fn dismiss_damage(&self) -> bool {
         let dismiss = |state: &mut State| {
             state.is_suspect &= !state.is_disproved;

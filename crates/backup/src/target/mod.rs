@@ -190,7 +190,6 @@ impl Target {
     }
 
     /// The directory of a `file://` target.
-    #[doc(hidden)]
     pub fn directory(&self) -> Option<PathBuf> {
         let url = Url::parse(&self.url).ok()?;
         if url.scheme() == "file" { url.to_file_path().ok() } else { None }

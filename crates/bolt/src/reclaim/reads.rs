@@ -23,7 +23,6 @@ enum Wanted {
 
 impl Db {
     /// It reads no page.
-    #[doc(hidden)]
     pub fn reclaim_reads(&self, max_pages: usize) -> ReclaimReads {
         let (writer, tx) = (self.writer.lock(), self.begin_read());
         let (mark, examined) = (tx.version.meta.mark, MAX_READ_BYTES / tx.page_size());

@@ -3,7 +3,7 @@
 use api::ClusterId;
 use member::cluster::State;
 use member::internal::assessment::{Assessment, Plan};
-use member::internal::succession::Predecessor;
+use member::succession::Predecessor;
 use world::DynDisk;
 
 use super::choice::{Choice, cluster_id, latest_members};

@@ -10,7 +10,7 @@ use backup::state::{Bookmark, State};
 use member::bootstrap::Config;
 use member::cluster::{self, Member};
 use member::internal::assessment::{Assessment, Plan, unused_path};
-use member::internal::succession::Predecessor;
+use member::succession::Predecessor;
 use world::DynDisk;
 
 use super::directories::same_cluster;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use api::MemberId;
 use member::cluster::{Member, State};
 use member::internal::assessment::{Assessment, Plan};
-use member::internal::succession::Predecessor;
+use member::succession::Predecessor;
 use world::DynDisk;
 
 use self::backup_check::Verdict;

@@ -6,7 +6,7 @@ use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
 use member::bootstrap::{Config, OpenError};
 use member::internal::assessment::{Assessment, unused_path};
-use member::internal::succession::{Files, Lineage};
+use member::succession::{Files, Lineage};
 use prost::Message;
 use world::DynDisk;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use member::bootstrap::restore::RestoredCluster;
-use member::internal::succession::{Files, Lineage, Predecessor};
+use member::succession::{Files, Lineage, Predecessor};
 use world::DynDisk;
 
 use crate::Failure;

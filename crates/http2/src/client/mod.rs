@@ -272,13 +272,11 @@ impl Client {
     }
 
     /// The bytes of all responses so far, including incomplete ones.
-    #[doc(hidden)]
     pub fn received_bytes(&self) -> u64 {
         self.handle.queue.received_bytes.load(Ordering::Relaxed)
     }
 
     /// The server's limit on concurrent calls.
-    #[doc(hidden)]
     pub fn max_streams(&self) -> u32 {
         self.handle.queue.max_streams.load(Ordering::Relaxed)
     }

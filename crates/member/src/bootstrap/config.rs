@@ -26,7 +26,6 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// Changes the low half of each initial member's ID, so that a cluster which `--auto-join` forms differs from every
     /// earlier one with the same flags. 0 gives etcd's IDs.
-    #[doc(hidden)]
     pub formation: u32,
     /// `--initial-cluster-state existing`.
     pub join_existing: bool,

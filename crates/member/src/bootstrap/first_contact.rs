@@ -105,7 +105,6 @@ pub struct FirstContact {
 impl Opened {
     /// The confirmations that this member needs before it takes part in Raft. `is_unconfirmed` says that
     /// [`Unconfirmed`] exists. A restore writes no marker, but its member has no later entry until it takes part.
-    #[doc(hidden)]
     pub fn first_contact(&self, is_unconfirmed: bool) -> Option<FirstContact> {
         let has_followed = self.start.entries.last().is_some_and(|entry| entry.term() > FIRST_TERM.0);
         let is_restored = self.is_restored() && !has_followed;

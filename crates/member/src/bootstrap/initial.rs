@@ -26,7 +26,6 @@ pub struct ExistingCluster {
 impl Member {
     /// Whether the member has published its client URLs, which is etcd's test too. [`Member::is_started`] cannot tell for
     /// an initial member, which has its name from the beginning.
-    #[doc(hidden)]
     pub fn has_run(&self) -> bool {
         !self.client_urls.is_empty()
     }

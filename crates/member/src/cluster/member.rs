@@ -66,7 +66,6 @@ impl Member {
     }
 
     /// Names this member in the reason for a refusal.
-    #[doc(hidden)]
     pub fn describe(&self) -> String {
         format!("member {} ({:?} at {})", self.id(), self.name, self.peer_urls.join(","))
     }

@@ -91,14 +91,12 @@ impl Cluster {
     }
 
     /// Applies `--shadow`. Call it before the member runs.
-    #[doc(hidden)]
     pub fn run_as_shadow(&self) {
         self.inner.has_shadow_flag.store(true, Ordering::Relaxed);
     }
 
     /// Whether the invariants of [`crate::shadow`] apply. A promotion ends them, because the quorum then needs a member
     /// that works fully. Until a new member has applied its own addition, it is not listed at all.
-    #[doc(hidden)]
     pub fn is_shadow(&self) -> bool {
         self.inner.has_shadow_flag.load(Ordering::Relaxed)
             && self.member(self.local_id()).is_none_or(|member| member.is_learner)

@@ -71,6 +71,9 @@ pub enum Health {
     Fit,
     /// It is stalled or far slower than the others ([`crate::fitness`]).
     Unfit,
+    /// It is a shadow that has failed to store a snapshot, and ignores its peers until it is restarted. The leader sends
+    /// no further snapshot to a member that does not respond, whereas an exit would bring one with each restart.
+    Silent,
     /// Its files are damaged. It verifies each read.
     Quarantined,
     /// It is quarantined, and can verify no read.
@@ -79,12 +82,13 @@ pub enum Health {
 
 impl Health {
     /// In the order of their discriminants.
-    pub const ALL: [Health; 4] = [Health::Fit, Health::Unfit, Health::Quarantined, Health::Distrusted];
+    pub const ALL: [Health; 5] = [Health::Fit, Health::Unfit, Health::Silent, Health::Quarantined, Health::Distrusted];
 
-    pub fn of(verdict: Verdict, quarantine: Option<&Quarantine>) -> Health {
+    pub fn of(verdict: Verdict, quarantine: Option<&Quarantine>, is_silent: bool) -> Health {
         match quarantine {
             Some(quarantine) if quarantine.is_distrusted => Health::Distrusted,
             Some(_) => Health::Quarantined,
+            None if is_silent => Health::Silent,
             None if verdict == Verdict::Fit => Health::Fit,
             None => Health::Unfit,
         }
@@ -102,6 +106,8 @@ impl State {
     /// The name in status messages and metrics.
     pub fn name(self) -> &'static str {
         match (self.phase, self.health) {
+            // A shadow that needs a snapshot has usually not caught up.
+            (Phase::CatchingUp | Phase::Serving, Health::Silent) => "silent",
             (Phase::Serving, Health::Unfit) => "unfit",
             (Phase::Serving, Health::Quarantined) => "quarantined",
             (Phase::Serving, Health::Distrusted) => "distrusted",

@@ -157,7 +157,6 @@ impl AutoDefrag {
     }
 
     /// Treats the member as one that has run for several cycles, which few simulations are long enough for.
-    #[doc(hidden)]
     pub fn skip_first_cycles(&mut self) {
         self.churn.compactions = KNOWN_AFTER_COMPACTIONS;
     }
@@ -172,7 +171,6 @@ impl AutoDefrag {
     }
 
     /// Call it before [`AutoDefrag::poll`]. It finishes a run early if writes need all the space that is still free.
-    #[doc(hidden)]
     pub fn reconsider(&mut self, now: Duration, trigger: Trigger, size: u64) -> Option<Step> {
         let is_futile = size.saturating_sub(self.churn.live?) < self.churn.expected(now);
         let run = self
@@ -186,7 +184,6 @@ impl AutoDefrag {
     }
 
     /// Call it after [`AutoDefrag::reclaimed`].
-    #[doc(hidden)]
     pub fn pause_until(&mut self, end: Duration) {
         self.due_at = self.due_at.max(end);
     }
@@ -223,13 +220,11 @@ impl AutoDefrag {
     }
 
     /// How much disk space to keep allocated after a run has shrunk the file to `size`.
-    #[doc(hidden)]
     pub fn reserve(&self, size: u64) -> u64 {
         self.largest_size.saturating_sub(size).min(MAX_RESERVED_BYTES)
     }
 
     /// An operator has defragmented the database, which releases all space.
-    #[doc(hidden)]
     pub fn release_reserve(&mut self) {
         self.largest_size = 0;
     }

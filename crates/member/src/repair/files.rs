@@ -179,13 +179,11 @@ impl Files {
     }
 
     /// See [`crate::lifecycle::Status::is_verified`].
-    #[doc(hidden)]
     pub fn is_verified(&self) -> bool {
         !self.disk.exists(&self.unverified_path()).unwrap_or(true)
     }
 
     /// Call it when a majority has this member's hash.
-    #[doc(hidden)]
     pub fn mark_verified(&self) -> io::Result<()> {
         self.remove_if_exists(&self.unverified_path())
     }

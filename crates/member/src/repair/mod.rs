@@ -67,13 +67,11 @@ impl Quarantine {
 
     /// Whether it ends once the database matches its checksums. That refutes neither a hash, nor damage from which the
     /// checksums were computed.
-    #[doc(hidden)]
     pub fn is_refutable(&self) -> bool {
         self.evidence == Evidence::Database && !self.is_distrusted
     }
 
     /// Whether the member cannot send a snapshot. A snapshot does not need the WAL.
-    #[doc(hidden)]
     pub fn prevents_snapshots(&self) -> bool {
         self.evidence == Evidence::Database || self.is_distrusted
     }
@@ -88,7 +86,6 @@ impl Quarantine {
 }
 
 /// A released item that [`crate::lifecycle`] has replaced: what startup does about the damage that it has found.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     ReplaceDatabase,

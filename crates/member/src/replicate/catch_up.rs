@@ -141,14 +141,12 @@ impl Scan {
 impl Replicator {
     /// Serves followers from the whole WAL. With `keeps_wal`, purges also spare what they lack. Call it before the first
     /// step. The driver must run a `WalSurveyor`.
-    #[doc(hidden)]
     pub fn enable_wal_catch_up(&mut self, keeps_wal: bool) {
         (self.catch_up.is_enabled, self.catch_up.keeps_wal) = (true, keeps_wal);
         self.node.storage_mut().withholds_snapshot = true;
     }
 
     /// Followers are assumed to have this quota too. The driver must run a `WalSurveyor`.
-    #[doc(hidden)]
     pub fn limit_catch_up(&mut self, quota: Quota) {
         self.catch_up.quota = Some(quota);
     }
@@ -178,7 +176,6 @@ impl Replicator {
 
     /// The first entry that an [`Effect::Purge`] must spare. The WAL is kept for a member until that has missed as much
     /// as the database holds, and only while the disk has room.
-    #[doc(hidden)]
     pub fn wal_needed_from(&self) -> Option<u64> {
         if !self.catch_up.keeps_wal || self.progress.is_wal_disk_short() {
             return None;

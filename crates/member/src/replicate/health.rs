@@ -60,7 +60,6 @@ impl Replicator {
     }
 
     /// Reverses [`super::Input::Quarantine`].
-    #[doc(hidden)]
     pub fn end_quarantine(&mut self) {
         self.with_fitness(Fitness::end_quarantine);
     }

@@ -223,7 +223,6 @@ impl Replicator {
     }
 
     /// Raft's status, in Go raft's JSON.
-    #[doc(hidden)]
     pub fn status_json(&self) -> String {
         super::status::json(&self.node)
     }

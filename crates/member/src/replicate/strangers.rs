@@ -18,7 +18,6 @@ pub(super) struct Strangers {
 
 impl Replicator {
     /// For a member that has been forced into a new cluster. Call it before the first step.
-    #[doc(hidden)]
     pub fn distrust_strangers(&mut self) {
         self.strangers.are_distrusted = true;
     }

@@ -33,7 +33,6 @@ fn is_publication(entry: &Entry) -> bool {
 
 impl Replicator {
     /// Provides the applied membership. Call it before the first step.
-    #[doc(hidden)]
     pub fn observe_membership(&mut self, cluster: Cluster) {
         self.unproven.cluster = Some(cluster);
     }

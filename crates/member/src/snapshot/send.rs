@@ -65,13 +65,11 @@ impl Outgoing {
         conf_state.is_some_and(|state| state.voters.contains(&member.0) || state.learners.contains(&member.0))
     }
 
-    #[doc(hidden)]
     pub fn view(&self) -> &ReadView {
         &self.image
     }
 
     /// The `context` of the MsgSnap for an image with this digest.
-    #[doc(hidden)]
     pub fn context(digest: backend::Digest) -> Bytes {
         [DIGEST_PREFIX, &digest.0].concat().into()
     }

@@ -166,7 +166,6 @@ impl WatchHub {
     }
 
     /// Lets the streams of paused clients together queue this many bytes beyond their own limits.
-    #[doc(hidden)]
     pub fn set_overflow_budget(&self, bytes: usize) {
         self.overflow.limit.store(bytes, Ordering::Relaxed);
     }

@@ -74,11 +74,9 @@ pub trait History {
         Ok(self.value_before(key, main))
     }
     /// Starts reading the first of these previous values that are cold. Each is named as for [`History::value_before`].
-    #[doc(hidden)]
     fn prefetch_before(&self, _changes: &mut dyn Iterator<Item = (&[u8], i64)>) {}
     /// The first main revision from `from` on with an event in one of the ranges, or `i64::MAX` if there is none. `None`
     /// if finding that out would cost more than a scan. A compaction past `from` makes the result invalid.
-    #[doc(hidden)]
     fn next_change(&self, _ranges: &mut dyn Iterator<Item = KeyRange<'_>>, _from: i64) -> Option<i64> {
         None
     }

@@ -89,7 +89,6 @@ impl WatchStream {
     }
 
     /// Whether the next [`WatchStream::poll`] may read as many previous values as a list reads values.
-    #[doc(hidden)]
     pub fn has_long_lookup(&self) -> bool {
         self.queue.has_long_lookup(POLL_RESPONSES)
     }

@@ -129,7 +129,6 @@ impl Incoming {
     }
 
     /// Leaves the connection to the next [`accept`] of this socket, as if it had stayed in the backlog.
-    #[doc(hidden)]
     pub fn put_back(self, listener: &Listener) {
         listener.put_back(self.socket);
     }

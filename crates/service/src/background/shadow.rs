@@ -1,11 +1,11 @@
-//! Drives `member::internal::shadow`: compares a shadow's hashes with the voters'.
+//! Drives `member::shadow`: compares a shadow's hashes with the voters'.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use member::internal::shadow::{Comparisons, Verdict};
 use member::maintenance::corruption::Responses;
 use member::repair::{Evidence, Quarantine};
+use member::shadow::{Comparisons, Verdict};
 use mvcc::HashKv;
 use telemetry::log::{self, field};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{Error, Status};
 use bytes::Bytes;
 use member::fitness::Cause;
-use member::internal::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
+use member::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
 
 use super::{Method, is_serializable};
 use crate::auth::Caller;

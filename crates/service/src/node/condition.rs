@@ -1,9 +1,9 @@
-//! This member's `member::internal::lifecycle::State`, which every request reads without a lock.
+//! This member's `member::lifecycle::State`, which every request reads without a lock.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use member::internal::lifecycle::{Health, Phase, State};
+use member::lifecycle::{Health, Phase, State};
 use parking_lot::Mutex;
 
 use super::Node;
@@ -14,6 +14,8 @@ const STARTUP_PROBE_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Condition {
     phase: AtomicU8,
     health: AtomicU8,
+    /// See [`Health::Silent`]. It lasts during a quarantine, which outranks it.
+    is_silent: AtomicBool,
     /// Why the member waits. The lock also orders the updates of `health`.
     reason: Mutex<String>,
     /// When the member began to serve.
@@ -25,6 +27,7 @@ impl Default for Condition {
         Condition {
             phase: AtomicU8::new(Phase::CatchingUp as u8),
             health: AtomicU8::new(Health::Fit as u8),
+            is_silent: AtomicBool::new(false),
             reason: Mutex::default(),
             served_at: Mutex::default(),
         }
@@ -39,7 +42,7 @@ impl Node {
         }
     }
 
-    /// See [`member::internal::lifecycle::Lifecycle::reason`].
+    /// See [`member::lifecycle::Lifecycle::reason`].
     pub(crate) fn reason(&self) -> String {
         self.condition.reason.lock().clone()
     }
@@ -59,10 +62,23 @@ impl Node {
         served_at.is_some_and(|at| self.now() < at + STARTUP_PROBE_TIME)
     }
 
+    pub(crate) fn is_silent(&self) -> bool {
+        self.condition.is_silent.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn fall_silent(&self) {
+        self.condition.is_silent.store(true, Ordering::Relaxed);
+        self.refresh_health();
+    }
+
     /// Call it after each change of the verdict or the quarantine.
     pub(super) fn refresh_health(&self) {
         let _ordered = self.condition.reason.lock();
-        let health = Health::of(self.progress().verdict(), self.watch_quarantine().borrow().as_ref());
+        let health = Health::of(
+            self.progress().verdict(),
+            self.watch_quarantine().borrow().as_ref(),
+            self.is_silent(),
+        );
         self.condition.health.store(health as u8, Ordering::Release);
     }
 }

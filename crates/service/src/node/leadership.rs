@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use api::{Code, Error, MemberId, Status};
 use member::cluster::Member;
 use member::fitness::successor_wait;
-use member::internal::lease_call::RETRY_INTERVAL;
+use member::lease_call::RETRY_INTERVAL;
 use member::replicate::Input;
 use telemetry::log::{self, field};
 use tokio::sync::{Notify, oneshot};

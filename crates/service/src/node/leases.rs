@@ -1,4 +1,4 @@
-//! Drives `member::internal::lease_call`: keep-alives and time-to-live requests.
+//! Drives `member::lease_call`: keep-alives and time-to-live requests.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
 use host::failpoint;
 use member::cluster::Member;
-use member::internal::lease_call::{self, Event, LeaseCall, Outcome, Query, Step};
+use member::lease_call::{self, Event, LeaseCall, Outcome, Query, Step};
 use member::lessor::{LeaseError, LeaseInfo};
 use member::propose::Body;
 use member::replicate::Witness;

@@ -6,7 +6,7 @@ use api::{Code, Error, MemberId, Status};
 use member::apply::Response;
 use member::cluster::guards::{Guards, Rejection, STABLE_AFTER};
 use member::cluster::{Member, MemberChange};
-use member::internal::lease_call::RETRY_INTERVAL;
+use member::lease_call::RETRY_INTERVAL;
 use member::replicate::{EntryKind, ReplicationStatus};
 use telemetry::log::{self, error_field, field};
 use tokio::sync::oneshot;

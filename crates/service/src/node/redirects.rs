@@ -12,8 +12,8 @@ use gateway::Peer;
 use http2::BoxFuture;
 use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
-use member::internal::lifecycle::Health;
-use member::internal::lifecycle::policy::{Recovery, Rules};
+use member::lifecycle::Health;
+use member::lifecycle::policy::{Recovery, Rules};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

@@ -6,8 +6,8 @@ use api::{ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
 use member::bootstrap::ExistingCluster;
-use member::internal::lifecycle::Status;
-use member::internal::succession::Lineage;
+use member::lifecycle::Status;
+use member::succession::Lineage;
 use net::fetch::Call;
 use prost::Message;
 

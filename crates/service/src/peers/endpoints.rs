@@ -14,9 +14,9 @@ use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use member::cluster::Member;
-use member::internal::succession::Lineage;
 use member::lessor::LeaseError;
 use member::replicate::Witness;
+use member::succession::Lineage;
 use prost::Message;
 use serde::Deserialize;
 
@@ -71,8 +71,7 @@ pub trait PeerMember: Send + Sync {
     fn record_failed_start(&self, _name: &str, _peer_urls: &[String], _reason: &str) -> bool {
         false
     }
-    /// See [`member::internal::shadow`].
-    #[doc(hidden)]
+    /// See [`member::shadow`].
     fn is_shadow(&self) -> bool {
         false
     }

@@ -8,8 +8,8 @@ use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
 use gateway::{BoxFuture, Metadata, StatusSource, Versions};
 use member::cluster::Member;
-use member::internal::lifecycle::reported_members;
 use member::lessor::LeaseError;
+use member::lifecycle::reported_members;
 use member::replicate::Witness;
 use telemetry::log::{self, error_field, field};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 use member::bootstrap::ExistingCluster;
 use member::cluster::{Cluster, Member};
-use member::internal::succession::{Files, Rivals};
+use member::succession::{Files, Rivals};
 use telemetry::log::{self, field};
 use tokio::task::JoinSet;
 

@@ -18,12 +18,10 @@ pub enum RaftCommand {
     /// Requests Raft's view of every member's progress.
     Status(oneshot::Sender<ReplicationStatus>),
     /// Requests `raft.status` of `/debug/vars`.
-    #[doc(hidden)]
     StatusJson(oneshot::Sender<String>),
     /// Requests the best voter to take over from this leader.
     Successor(oneshot::Sender<Option<MemberId>>),
     /// Reverses `Input::Quarantine`.
-    #[doc(hidden)]
     EndQuarantine,
 }
 

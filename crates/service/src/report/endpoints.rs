@@ -7,7 +7,7 @@ use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
 use member::fitness::Cause;
-use member::internal::lifecycle::Health;
+use member::lifecycle::Health;
 use tokio::sync::oneshot;
 
 use crate::node::{Node, storage_version, unfit_error};

@@ -1,4 +1,4 @@
-//! Carries out the actions of `member::internal::lifecycle` that neither start nor stop the member.
+//! Carries out the actions of `member::lifecycle` that neither start nor stop the member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use config::startup::Prepared;
 use futures_util::future::join_all;
 use member::bootstrap::ExistingCluster;
 use member::fitness::Verdict;
-use member::internal::lifecycle::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
+use member::lifecycle::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
 use mvcc::HashKv;
 use parking_lot::Mutex;
 use prost::Message;

@@ -95,7 +95,6 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         removal: removal.clone(),
         arrived: Notify::new(),
         first_contact: gate.clone(),
-        is_silent: false.into(),
     };
     let transport = PeerTransport::start(host, config, incarnation);
     let transport = transport.map_err(|error| RunError::Peers(error.to_string()))?;

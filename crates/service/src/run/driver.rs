@@ -1,4 +1,4 @@
-//! Drives `member::internal::lifecycle`: starts and stops the member, and shows its state on the ports.
+//! Drives `member::lifecycle`: starts and stops the member, and shows its state on the ports.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::{Pin, pin};
@@ -11,9 +11,7 @@ use config::internal::Feature;
 use config::startup::{Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
 use member::bootstrap::OpenError;
-use member::internal::lifecycle::{
-    Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash,
-};
+use member::lifecycle::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};

@@ -1,4 +1,4 @@
-//! Runs a member from its start to its end. `driver` follows the decisions of `member::internal::lifecycle`.
+//! Runs a member from its start to its end. `driver` follows the decisions of `member::lifecycle`.
 
 mod actions;
 mod assemble;

@@ -45,7 +45,6 @@ pub enum Fault {
 
 impl Timeline {
     /// A timeline that continues from `keys`, the store's content at `revision`.
-    #[doc(hidden)]
     pub fn starting_at(revision: Revision, keys: &Keys) -> Timeline {
         let as_version = |kv: &KeyValue| (kv.key.clone(), vec![(kv.mod_revision, Some(kv.clone()))]);
         Timeline {
@@ -57,7 +56,6 @@ impl Timeline {
     }
 
     /// Forgets the content of the keys outside a range. Checking a response takes time for each known key.
-    #[doc(hidden)]
     pub fn retain_range(&mut self, from: &[u8], range_end: &[u8]) {
         self.keys.retain(|key, _| is_in_range(key, from, range_end));
     }

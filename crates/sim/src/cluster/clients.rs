@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::request_op::Request as Op;
 use bytes::Bytes;
-use member::internal::lease_call::Query;
+use member::lease_call::Query;
 
 use super::generator::RequestGenerator;
 use super::options::Options;

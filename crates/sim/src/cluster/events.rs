@@ -15,7 +15,7 @@ use super::requests::{Reply, Request};
 pub(super) enum Event {
     Start(usize),
     /// The next action of the process that started at this time.
-    Lifecycle(usize, Micros, Box<member::internal::lifecycle::Action>),
+    Lifecycle(usize, Micros, Box<member::lifecycle::Action>),
     Tick(usize, u64),
     Work(usize, u64, Work),
     /// A Raft message arrives: the sender's host, the receiver's host, and the message.

@@ -61,13 +61,9 @@ pub enum InjectedBug {
     EmptiedMemberVotes,
     RepairWithoutQuorum,
     ReadIgnoresEarlyCommits,
-    #[doc(hidden)]
     StopsBeforeCopy,
-    #[doc(hidden)]
     RoomIgnored,
-    #[doc(hidden)]
     DonorUnchecked,
-    #[doc(hidden)]
     TokenIgnored,
 }
 

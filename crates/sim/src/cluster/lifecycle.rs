@@ -1,4 +1,4 @@
-//! Drives `member::internal::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
+//! Drives `member::lifecycle` on every host of a run with damage. Each action is an event of its own, so any fault can
 //! fall between two of them.
 
 mod decisions;
@@ -12,11 +12,11 @@ use api::{ClusterId, MemberId};
 use member::bootstrap::{self, ExistingCluster, OpenError, Unconfirmed, repair};
 use member::cluster::{Member, MemberChange};
 use member::fitness::Verdict;
-use member::internal::lifecycle::{
+use member::join::{Admissions, Admit};
+use member::lifecycle::{
     Action, End, Entry, Event, Lifecycle, Observation, Phase, Response, Settings, Status, Storage, Survey, Task,
     reported_members, token_hash,
 };
-use member::join::{Admissions, Admit};
 use member::propose::Body;
 use member::repair::{Evidence, Quarantine};
 use member::replicate::Input;

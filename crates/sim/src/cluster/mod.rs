@@ -11,7 +11,7 @@
 //! | `host`, `incarnation` | a host; the member process on it, with actors in place of threads |
 //! | `network`, `transport`, `peers` | links; Raft messages and snapshots; other peer traffic |
 //! | `faults`, `disks`, `damage` | fault injection; corruption that startup must refuse; damage that a member heals |
-//! | `lifecycle` | the driver of `member::internal::lifecycle`: formation, repairs and joins |
+//! | `lifecycle` | the driver of `member::lifecycle`: formation, repairs and joins |
 //! | `operator`, `membership`, `restore`, `housekeeping` | the operator's actions |
 //! | `succession` | separate runs, in which old members return after a recovery |
 //! | `injected` | bugs in the driver that the checks must catch |

@@ -2,7 +2,7 @@
 //! checks.
 
 use api::MemberId;
-use member::internal::lease_call;
+use member::lease_call;
 use member::maintenance::corruption::{self, PeerHash};
 use member::removal::{Probe, ProbeKind, ProbeResult, Reception, Step};
 use member::replicate::Input;

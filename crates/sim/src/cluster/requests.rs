@@ -7,7 +7,7 @@ use api::pb::etcdserverpb::response_op::Response as OpResponse;
 use api::pb::mvccpb;
 use bytes::Bytes;
 use member::apply::Response;
-use member::internal::lease_call::Query;
+use member::lease_call::Query;
 use member::propose::Body;
 use mvcc::{MvccError, Store};
 use prost::Message;

@@ -219,9 +219,7 @@ list! {
     backup_written_bytes_total: counter(&["target"]) = "quorate_backup_written_bytes_total", "The total number of bytes of backup segments that this member uploaded.";
     build_info: gauge(&["commit", "version"]) = "quorate_build_info", "Quorate's own version and commit. The value is 1.";
     certificate_expiry_time_seconds: gauge(&["flag"]) = "quorate_certificate_expiry_time_seconds", "The Unix time at which the certificate file of a flag expires: the first certificate of a chain to do so, or the last of a CA bundle.";
-    #[doc(hidden)]
     certificate_issuers: gauge(&["flag", "id", "names"]) = "quorate_certificate_issuers", "The number of CAs in the CA file of a flag. For a certificate it is 1, or 0 if it is self-signed. The labels name those CAs, and id is equal for equal CAs.";
-    #[doc(hidden)]
     certificate_start_time_seconds: gauge(&["flag"]) = "quorate_certificate_start_time_seconds", "The Unix time from which that certificate is valid.";
     disk_available_bytes: gauge(&["dir"]) = "quorate_disk_available_bytes", "The free space for this member on the file system of a directory: data or wal.";
     disk_fill_bytes_per_second: gauge(&["dir"]) = "quorate_disk_fill_bytes_per_second", "How fast that free space shrank in the slower half of the last 10 minutes; 0 until they have passed.";
@@ -249,9 +247,7 @@ list! {
     rejected_certificates_total: counter(&["listener", "reason"]) = "quorate_rejected_certificates_total", "The total number of TLS handshakes that failed because of a certificate, at the client or the peer listeners. The reason is expired, unknown-authority, missing or other.";
     replication_lag_seconds: float_gauge = "quorate_replication_lag_seconds", "This member has applied every write that was acknowledged more than this many seconds ago. +Inf until it has caught up after startup.";
     scrubs_total: counter = "quorate_scrubs_total", "The total number of background verifications of the database and the WAL that found no damage.";
-    #[doc(hidden)]
     shadow: gauge = "quorate_shadow", "1 if this member is a learner that runs with --shadow.";
-    #[doc(hidden)]
     shadow_comparisons_total: counter(&["result"]) = "quorate_shadow_comparisons_total", "The total number of compactions whose hash this shadow has compared with the voters'. The result is agreed, differed, or disputed if the voters differ from each other.";
     stage_duration_seconds: histogram(&["stage"], &FROM_100US) = "quorate_stage_duration_seconds", "The time that a batch spends in each stage: queue, fsync, quorum, apply, send and commit. The stage scheduling is how late a sleeping thread wakes, and read and write are the whole time of each KV request.";
     standby: gauge = "quorate_standby", "1 if this member runs with --standby.";
@@ -259,8 +255,7 @@ list! {
     tcp_retransmitted_segments_total: counter = "quorate_tcp_retransmitted_segments_total", "The total number of TCP segments retransmitted in this member's network namespace.";
     tcp_sent_segments_total: counter = "quorate_tcp_sent_segments_total", "The total number of TCP segments sent in this member's network namespace, without retransmissions.";
     unclean_start: gauge = "quorate_unclean_start", "1 if this member's previous process is known to have ended without a clean stop.";
-    #[doc(hidden)]
-    state: gauge(&["state"]) = "quorate_state", "1 for this member's current state: confirming, catching-up, serving, unfit, quarantined, distrusted or draining.";
+    state: gauge(&["state"]) = "quorate_state", "1 for this member's current state: confirming, catching-up, serving, unfit, silent, quarantined, distrusted or draining.";
     unfit: gauge(&["cause"]) = "quorate_unfit", "1 while this member is unfit to serve clients for this cause.";
     watch_ahead_revisions: gauge = "quorate_watch_ahead_revisions", "The number of future revisions that the open watcher with the highest start revision will skip. A restore can cause this.";
     write_queue_bytes: gauge = "quorate_write_queue_bytes", "Bytes of writes that wait for admission to the Raft log.";

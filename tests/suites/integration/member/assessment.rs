@@ -11,7 +11,7 @@ use backend::{Backend, Batch, Bucket, Options, schema};
 use member::bootstrap::offline::OfflineApplier;
 use member::bootstrap::{Config, Note};
 use member::internal::assessment::{Assessment, Plan, Source, rollback_warning};
-use member::internal::lifecycle::{Entry, Event, Storage, Task, corruption_to_salvage};
+use member::lifecycle::{Entry, Event, Storage, Task, corruption_to_salvage};
 use member::propose::Body;
 use world::Disk;
 use world::sim::{Fault, SimDisk};

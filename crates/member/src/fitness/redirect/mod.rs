@@ -57,7 +57,6 @@ const GOAWAY_INTERVAL: Duration = Duration::from_secs(1);
 impl Verdict {
     /// For how long this verdict must stand before clients and health checks may notice it; `None` if they never do. etcd only
     /// delays calls during a shorter stall.
-    #[doc(hidden)]
     pub fn redirect_delay(self, request_timeout: Duration, election: Duration) -> Option<Duration> {
         match self {
             Verdict::Stalled(Cause::Damaged) => Some(Duration::ZERO),
@@ -322,7 +321,6 @@ impl Redirector {
     }
 
     /// Notes whether a new call is the retry of a refused one.
-    #[doc(hidden)]
     pub fn recognize(&mut self, now: Duration, connection: Connection, call: Call) {
         self.forget_refusals(now);
         let is_same = |deadline: Option<Duration>| match (deadline, call.deadline) {
@@ -358,7 +356,6 @@ impl Redirector {
     }
 
     /// As [`Redirector::reconsider`], for a call that would now fail here, as it does in etcd.
-    #[doc(hidden)]
     pub fn reconsider_failing(&mut self, now: Duration, connection: Connection, call: Call) -> Decision {
         self.decide(now, connection, call, now)
     }

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use api::MemberId;
@@ -33,14 +32,11 @@ pub struct MemberHost {
     /// Signals that messages are queued for the replicator.
     pub arrived: Notify,
     pub(crate) first_contact: Arc<Gate>,
-    /// A shadow has failed to store a snapshot. The leader sends no other to a member that does not respond, whereas an
-    /// exit would bring one with each restart by a supervisor.
-    pub(crate) is_silent: AtomicBool,
 }
 
 impl MemberHost {
     fn enqueue(&self, message: Message) -> Result<(), Refusal> {
-        if self.is_silent.load(Ordering::Relaxed) {
+        if self.node.is_silent() {
             return Ok(());
         }
         if self.node.raft().waiting() >= RECEIVE_QUEUE {
@@ -224,7 +220,7 @@ impl MemberHost {
             let message =
                 "this shadow cannot store the leader's snapshot, and ignores the cluster until it is restarted";
             log::error(message, &[log::error_field(&error)]);
-            self.is_silent.store(true, Ordering::Relaxed);
+            self.node.fall_silent();
         }
         error
     }

@@ -1,10 +1,10 @@
-//! Drives `member::internal::lease_call`: keep-alives and time-to-live requests, from clients and forwarded by other members.
+//! Drives `member::lease_call`: keep-alives and time-to-live requests, from clients and forwarded by other members.
 
 use std::time::Duration;
 
 use api::pb::etcdserverpb::LeaseCheckpointRequest;
 use api::{LeaseId, MemberId, Term};
-use member::internal::lease_call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
+use member::lease_call::{Event, LeaseCall, Outcome, Query, Step, renew_in_batch};
 use member::propose::Body;
 use member::replicate::{Input, Proposal, ReadContext, Witness};
 use prost::Message;

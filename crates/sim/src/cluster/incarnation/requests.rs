@@ -10,7 +10,7 @@ use member::admission::{Content, Origin};
 use member::apply::Response;
 use member::cluster::MemberChange;
 use member::cluster::guards::Guards;
-use member::internal::lease_call::Event;
+use member::lease_call::Event;
 use member::maintenance::corruption;
 use member::prefix_quota::{Reservation, View};
 use member::propose::Body;

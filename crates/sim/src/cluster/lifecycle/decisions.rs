@@ -1,6 +1,6 @@
 //! Checks each action that a lifecycle chooses against the real state of the cluster.
 
-use member::internal::lifecycle::{Action, End, Entry};
+use member::lifecycle::{Action, End, Entry};
 
 use super::FOREIGN;
 use crate::cluster::run::Cluster;

@@ -1,7 +1,7 @@
 //! The other members' side of a repair: their hashes and their copies.
 
 use api::pb::raftpb::Message;
-use member::internal::lifecycle::{Offer, Part};
+use member::lifecycle::{Offer, Part};
 use member::snapshot::Outgoing;
 use mvcc::HashKv;
 

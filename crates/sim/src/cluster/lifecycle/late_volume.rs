@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use member::bootstrap;
-use member::internal::lifecycle::{Event, Survey};
+use member::lifecycle::{Event, Survey};
 use world::recovery::uncounted;
 use world::{DirEntry, Disk, DiskFile, DynDisk, OpenMode};
 

@@ -3,10 +3,10 @@
 use api::pb::raftpb;
 use api::{MemberId, Term};
 use member::bootstrap::{self, ExistingCluster, OpenError};
-use member::internal::lifecycle::Status;
-use member::internal::succession::{Files, Lineage, Observer, Rivals};
+use member::lifecycle::Status;
 use member::removal::{Address, ProbeKind, ProbeResult, Reception, Step};
 use member::replicate::Input;
+use member::succession::{Files, Lineage, Observer, Rivals};
 
 use crate::checkers::{Action, Key, Value};
 use crate::cluster::events::{Event, EventQueue};
