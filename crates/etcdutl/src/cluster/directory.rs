@@ -34,6 +34,8 @@ pub struct Directory {
     /// The files that are not written yet, in the order in which they must be.
     pub(super) pending: Vec<Pending>,
     has_new_ca: bool,
+    /// The roles whose signing CA has just changed. A CA that keeps its key also verifies the old certificates.
+    pub(super) switched: Vec<Role>,
     /// Held until the command ends. `None` if the directory does not exist yet.
     lock: Option<File>,
 }
@@ -91,6 +93,7 @@ impl Directory {
             warnings: Vec::new(),
             pending: Vec::new(),
             has_new_ca: false,
+            switched: Vec::new(),
             lock,
         }
     }
@@ -132,10 +135,11 @@ impl Directory {
                 }
                 ca
             }
-            // The name is unique, so that a client with several clusters' CAs picks the right one.
+            // The name is unique, also after a rebuild, so that clients and operators can tell all CAs apart.
             None => {
-                let (token, generation) = (&self.description.token, self.description.generations(role).newest);
-                Authority::generate(&format!("etcd {} CA {generation} {token:.8}", role.name()))
+                let generation = self.description.generations(role).newest;
+                let random = u32::from_be_bytes(authority::random_bytes().map_err(Failure::new)?);
+                Authority::generate(&format!("etcd {} CA {generation} {random:08x}", role.name()))
                     .map_err(Failure::new)?
             }
         };
@@ -167,6 +171,13 @@ impl Directory {
         }
         self.description.generations_mut(role).newest = generation;
         self.add_ca(role, existing)
+    }
+
+    /// Makes the newest CA of a role issue all its certificates.
+    pub fn switch(&mut self, role: Role) {
+        let generations = self.description.generations_mut(role);
+        generations.signing = generations.newest;
+        self.switched.push(role);
     }
 
     /// Whether this is the newest CA of its role.

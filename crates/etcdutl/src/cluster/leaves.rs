@@ -90,7 +90,7 @@ impl Directory {
                 .as_ref()
                 .zip(key.as_ref())
                 .is_some_and(|(it, key)| it.key_bits() == key.public_key_raw());
-            if fits && !renews(&leaf.owner) {
+            if fits && !renews(&leaf.owner) && !self.switched.contains(&leaf.role) {
                 continue;
             }
             let (generation, ca) = self.signer(&leaf)?;

@@ -306,8 +306,9 @@ fn run_add_host(arguments: &[OsString], flags: &Values) -> Result<String, Failur
         }
     }
     warn_of_count(&mut directory);
-    // A host that has yet to join needs its own list, if it runs etcd.
-    directory.update_settings(|other| !other.joins, &["INITIAL_CLUSTER"])?;
+    // A host that has yet to join needs its own list, if it runs etcd. The first host has joined, and may list no other.
+    let first = directory.description.hosts[0].clone();
+    directory.update_settings(|other| !other.joins || *other == first, &["INITIAL_CLUSTER"])?;
     write(&mut directory, |_| false)?;
     Ok(steps::after_add_host(&directory, &host))
 }
@@ -522,7 +523,7 @@ fn run_rotate_ca(arguments: &[OsString], flags: &Values) -> Result<String, Failu
     for role in &roles {
         let generations = directory.description.generations_mut(*role);
         match (&*step, generations.signing == generations.newest) {
-            ("switch", _) => generations.signing = generations.newest,
+            ("switch", false) => directory.switch(*role),
             ("finish", true) => generations.oldest = generations.newest,
             ("finish", false) => {
                 return Err(Failure::new("the certificates are from the old CA: run the step switch first"));

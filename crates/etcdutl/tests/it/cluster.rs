@@ -451,3 +451,25 @@ fn a_removed_clients_certificate_is_not_used_for_a_new_one() {
     }
     workspace.fail_without_writing("add-client app --no-common-name --dir=prod", "earlier client");
 }
+
+#[test]
+fn a_ca_that_keeps_its_key_extends_the_certificates() {
+    let workspace = Workspace::new();
+    workspace.openssl("genpkey -algorithm ed25519 -out key");
+    for days in [30, 3000] {
+        workspace.openssl(&format!("req -x509 -key key -subj /CN=own -days {days} -out {days}"));
+    }
+    workspace.succeed(&format!("{INIT} --ca-cert=30 --ca-key=key"));
+    workspace.succeed("rotate-ca trust --dir=prod --ca-cert=3000 --ca-key=key");
+    workspace.succeed("rotate-ca switch --dir=prod");
+    workspace.openssl(&format!("x509 -in prod/hosts/a/server.pem -checkend {}", 300 * 86_400));
+}
+
+#[test]
+fn the_only_remaining_host_learns_of_later_ones() {
+    let workspace = Workspace::initialized();
+    for command in ["remove-host b", "remove-host c", "add-host d=192.0.2.4"] {
+        workspace.succeed(&format!("{command} --dir=prod"));
+    }
+    assert_eq!(workspace.setting("a", "INITIAL_CLUSTER"), workspace.setting("d", "INITIAL_CLUSTER"));
+}
