@@ -55,11 +55,12 @@ def check_failed_upgrade(host):
     host.run("echo ETCD_LOG_LEVEL=unknown >>/etc/default/etcd")
     said = host.run("dpkg --install /lab/release/etcd-server_*.deb 2>&1 || echo has failed")
     assert "does not stay up" in said and "has failed" in said, said
+    repeat = said.split("Then run: ")[1].splitlines()[0]
+    assert "does not stay up" in host.run(f"! {repeat} 2>&1")
     host.run("systemctl stop etcd; mkdir /data; mv /var/lib/etcd/default /root/volume")
     host.path("/etc/systemd/system/data.mount").write_text("[Mount]\nWhat=/root/volume\nWhere=/data\nOptions=bind\n")
     host.run("sed -i 's|^ETCD_LOG_LEVEL=.*|ETCD_DATA_DIR=/data|' /etc/default/etcd")
-    host.run(said.split("Then run: ")[1].splitlines()[0])
-    host.run("timeout 60 systemctl start etcd; mountpoint /data")
+    host.run(f"{repeat}; systemctl is-active etcd; mountpoint /data")
     assert host.run("etcdctl get key --print-value-only") == "value\n"
     say("an upgrade fails if the member no longer stays up, and the service mounts the volume of its settings first")
 
