@@ -10,9 +10,12 @@
 {{- $renewal := add $now (mul $authorityDays 43200) }}
 {{- $ca := "" }}
 {{- if not $old }}
-{{- $issued := lookup "v1" "Secret" $.Release.Namespace (print $.Facts.fullname (eq . "ca" | ternary "-server" "-peer")) }}
-{{- if and (dig "metadata" "annotations" "quorate/subject" "" $issued) (not $.Values.safety.force) }}
-{{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, run this, and ignore the objects that already exist: helm get manifest %s -n %s | kubectl create -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
+{{- $authority := . }}
+{{- range $suffix, $wanted := $certificates }}
+{{- $issued := lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $.Facts.fullname $suffix) }}
+{{- if and (eq $wanted.ca $authority) (dig "metadata" "annotations" "quorate/subject" "" $issued) (not $.Values.safety.force) }}
+{{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, run: helm get manifest %s -n %s | kubectl apply --server-side --field-manager=helm -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
+{{- end }}
 {{- end }}
 {{- $ca = genCA $name $authorityDays }}
 {{- else }}

@@ -44,7 +44,7 @@ spec:
 {{- with .Facts.tokenSecret }}
 {{- $metadata := include "quorate.metadata" (list $ (trimPrefix $.Facts.fullname .)) }}
 ---
-# The key that signs tokens. Members read it once, so it must never change.
+# The key that signs tokens. Members read it once, so it must not change while one runs.
 apiVersion: v1
 kind: Secret
 {{- if $.Facts.canRead }}
@@ -52,8 +52,10 @@ metadata:
   {{- $metadata | nindent 2 }}
   # Otherwise a rollback to a revision without it would keep the remaining pods from starting.
   annotations: {helm.sh/resource-policy: keep}
+{{- /* With an earlier cluster's key, that cluster's tokens would be valid here, whatever the passwords are. */}}
+{{- $current := and $.Facts.isNewCluster (empty $.Facts.pods) | ternary dict (lookup "v1" "Secret" $.Release.Namespace .) }}
 data:
-  token: {{ lookup "v1" "Secret" $.Release.Namespace . | dig "data" "token" (randAlphaNum 64 | b64enc) }}
+  token: {{ dig "data" "token" (randAlphaNum 64 | b64enc) $current }}
 {{- else }}
 # A template would draw another key at each sync. Kubernetes fills this Secret once, for an account without permissions.
 type: kubernetes.io/service-account-token

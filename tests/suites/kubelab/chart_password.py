@@ -61,10 +61,12 @@ def password(lab, cache, references):
     assert first.run("kubectl exec back-etcd-0 -c etcd -- etcdctl --user=root:secret get --prefix / --print-value-only").split() == ["1", "2"]
     say("the data has moved from etcd 3.6 and back")
 
+    token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
     store.uninstall()
     first.run("helm uninstall back --wait; kubectl delete pvc --all")
     store.follow("Install a cluster")
     ids = store.voters(3)
+    assert "invalid auth token" in until("a response", lambda: post(0, "kv/put", token, key="YQ=="))["message"]
     first.run("kubectl delete pvc --all --wait=false; kubectl delete pod store-{0..2}")
     for ordinal in range(3):
         assert until("a response", lambda n=ordinal: post(n, "kv/put", key="YQ=="))["message"] == "etcdserver: user name is empty"
@@ -73,7 +75,7 @@ def password(lab, cache, references):
     imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
     assert imported.endswith("\n2\n"), imported
     refusal = first.run("kubectl delete secret store-peer-ca; helm upgrade store packaging/helm --values values.yaml 2>&1", check=False)
-    assert "store-peer-ca created" in first.run(refusal.split("already exist: ")[1].splitlines()[0], check=False), refusal
+    assert "store-peer-ca" in first.run(refusal.split("put it back, run: ")[1].splitlines()[0])
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
     first.run("kubectl delete statefulset store --cascade=foreground")
     without_login = "rbac.enabled=false,rbac.rootPassword=,storage.claimName=second"
