@@ -34,7 +34,7 @@ pub struct Directory {
     /// The files that are not written yet, in the order in which they must be.
     pub(super) pending: Vec<Pending>,
     has_new_ca: bool,
-    /// The roles whose signing CA has just changed. A CA that keeps its key also verifies the old certificates.
+    /// The roles whose new CA also verifies the old certificates, so that those cannot be told from new ones.
     pub(super) switched: Vec<Role>,
     /// Held until the command ends. `None` if the directory does not exist yet.
     lock: Option<File>,
@@ -174,10 +174,15 @@ impl Directory {
     }
 
     /// Makes the newest CA of a role issue all its certificates.
-    pub fn switch(&mut self, role: Role) {
+    pub fn switch(&mut self, role: Role) -> Result<(), Failure> {
         let generations = self.description.generations_mut(role);
         generations.signing = generations.newest;
-        self.switched.push(role);
+        let [old, new] = [generations.oldest, generations.newest].map(|generation| ca_stem(role, generation));
+        let (old, new) = (self.certificates(&old)?, self.certificates(&new)?);
+        if authority::vouches_for(new.as_bytes(), old.as_bytes()).map_err(Failure::new)? {
+            self.switched.push(role);
+        }
+        Ok(())
     }
 
     /// Whether this is the newest CA of its role.

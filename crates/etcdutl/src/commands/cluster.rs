@@ -523,7 +523,7 @@ fn run_rotate_ca(arguments: &[OsString], flags: &Values) -> Result<String, Failu
     for role in &roles {
         let generations = directory.description.generations_mut(*role);
         match (&*step, generations.signing == generations.newest) {
-            ("switch", false) => directory.switch(*role),
+            ("switch", _) => directory.switch(*role)?,
             ("finish", true) => generations.oldest = generations.newest,
             ("finish", false) => {
                 return Err(Failure::new("the certificates are from the old CA: run the step switch first"));

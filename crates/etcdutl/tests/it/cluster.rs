@@ -461,6 +461,10 @@ fn a_ca_that_keeps_its_key_extends_the_certificates() {
     }
     workspace.succeed(&format!("{INIT} --ca-cert=30 --ca-key=key"));
     workspace.succeed("rotate-ca trust --dir=prod --ca-cert=3000 --ca-key=key");
+    let old = workspace.read("prod/hosts/a/server.pem");
+    workspace.succeed("rotate-ca switch --dir=prod");
+    // As if that command had been interrupted.
+    fs::write(workspace.path("prod/hosts/a/server.pem"), old).unwrap();
     workspace.succeed("rotate-ca switch --dir=prod");
     workspace.openssl(&format!("x509 -in prod/hosts/a/server.pem -checkend {}", 300 * 86_400));
 }
