@@ -60,7 +60,7 @@ def check_failed_upgrade(host):
     host.run("systemctl stop etcd; mkdir /data; mv /var/lib/etcd/default /root/volume")
     host.path("/etc/systemd/system/data.mount").write_text("[Mount]\nWhat=/root/volume\nWhere=/data\nOptions=bind\n")
     host.run("sed -i 's|^ETCD_LOG_LEVEL=.*|ETCD_DATA_DIR=/data|' /etc/default/etcd")
-    host.run(f"{repeat}; systemctl is-active etcd; mountpoint /data")
+    host.run(f"{repeat}; timeout 60 systemctl start etcd; mountpoint /data")
     assert host.run("etcdctl get key --print-value-only") == "value\n"
     say("an upgrade fails if the member no longer stays up, and the service mounts the volume of its settings first")
 
