@@ -14,7 +14,7 @@
 {{- range $suffix, $wanted := $certificates }}
 {{- $issued := lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $.Facts.fullname $suffix) }}
 {{- if and (eq $wanted.ca $authority) (dig "metadata" "annotations" "quorate/subject" "" $issued) (not $.Values.safety.force) }}
-{{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, run: helm get manifest %s -n %s | awk -v 'RS=\\n---\\n' '/\\n  name: %[1]s\\n/' | kubectl apply --server-side --field-manager=helm -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
+{{- fail (printf "the Secret %s is missing, and a new CA would reject the certificates that are in use. To replace the CA with an outage, set safety.force=true once. To put it back, take DEPLOYED from the revision with that status in helm history, and run: helm get manifest %s -n %s --revision DEPLOYED | awk -v 'RS=\\n---\\n' '/\\n  name: %[1]s\\n/' | kubectl apply --server-side --field-manager=helm -n %[3]s -f -" $name $.Release.Name $.Release.Namespace) }}
 {{- end }}
 {{- end }}
 {{- $ca = genCA $name $authorityDays }}

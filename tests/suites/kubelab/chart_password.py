@@ -75,12 +75,15 @@ def password(lab, cache, references):
     imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
     assert imported.endswith("\n2\n"), imported
     refusal = first.run("kubectl delete secret store-peer-ca; helm upgrade store packaging/helm --values values.yaml 2>&1", check=False)
-    assert first.run(refusal.split("put it back, run: ")[1].splitlines()[0]) == "secret/store-peer-ca serverside-applied\n"
+    (deployed,) = (it["revision"] for it in json.loads(first.run("helm history store -o json")) if it["status"] == "deployed")
+    put_back = refusal.split("and run: ")[1].splitlines()[0].replace("DEPLOYED", str(deployed))
+    assert first.run(put_back) == "secret/store-peer-ca serverside-applied\n"
     check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
     token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
     first.run("kubectl delete secret store-token-key")
     store.refused_upgrade("", "change podAnnotations")
-    first.run("helm upgrade store packaging/helm --values values.yaml --wait --set-string podAnnotations.restart=2 --set safety.force=true")
+    first.run("helm upgrade store packaging/helm --values values.yaml --set safety.force=true")
+    store.upgrade(podAnnotations={"restart": "new key"})
     for ordinal in range(3):
         assert "invalid auth token" in until("a response", lambda n=ordinal: post(n, "kv/put", token, key="YQ=="))["message"]
     first.run("kubectl delete statefulset store --cascade=foreground")
