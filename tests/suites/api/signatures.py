@@ -114,7 +114,7 @@ class Writer:
                 return f"[{self.type(inner['type'])}; {inner['len']}]"
             case "borrowed_ref" | "raw_pointer":
                 mark = "*" if kind == "raw_pointer" else "&'static " if inner["lifetime"] == "'static" else "&"
-                return mark + "mut " * inner["is_mutable"] + self.type(inner["type"])
+                return mark + ("mut " if inner["is_mutable"] else "") + self.type(inner["type"])
             case "dyn_trait":
                 return "dyn " + " + ".join(sorted(self.path(it["trait"]) for it in inner["traits"]))
             case "impl_trait":
