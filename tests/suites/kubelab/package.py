@@ -57,7 +57,7 @@ def check_failed_upgrade(host):
     assert "does not stay up" in said and "has failed" in said, said
     repeat = said.split("Then run: ")[1].splitlines()[0]
     assert "does not stay up" in host.run(f"! {repeat} 2>&1")
-    host.run("systemctl stop etcd; mkdir /data; mv /var/lib/etcd/default /root/volume")
+    host.run("systemctl stop etcd; systemctl reset-failed etcd; mkdir /data; mv /var/lib/etcd/default /root/volume")
     host.path("/etc/systemd/system/data.mount").write_text("[Mount]\nWhat=/root/volume\nWhere=/data\nOptions=bind\n")
     host.run("sed -i 's|^ETCD_LOG_LEVEL=.*|ETCD_DATA_DIR=/data|' /etc/default/etcd")
     host.run(f"{repeat}; timeout 60 systemctl start etcd; mountpoint /data")
