@@ -55,7 +55,9 @@ metadata:
 {{- /* With an earlier cluster's key, that cluster's tokens would be valid here, whatever the passwords are. */}}
 {{- $current := and $.Facts.isNewCluster (empty $.Facts.pods) | ternary dict (lookup "v1" "Secret" $.Release.Namespace .) }}
 {{- if and (not $current) $.Facts.pods (toJson $.Facts.set | contains (quote .)) (not $.Values.safety.force) }}
-{{- fail (printf "the Secret %s is missing, and pods with a new key would reject the others' tokens. To draw a new key, upgrade once with safety.force=true and no other change. Then, without force, change podAnnotations so that all pods restart. A rollback to an earlier revision brings back the old key" .) }}
+{{- /* The advised force would also replace a missing CA, so that refusal comes first. */}}
+{{- $_ := include (print $.Template.BasePath "/generated-certificates.yaml") $ }}
+{{- fail (printf "the Secret %s is missing, and pods with a new key would reject the others' tokens. To draw a new key, upgrade with your current values and --set safety.force=true. Then upgrade with --set safety.force=false, and change podAnnotations so that all pods restart. A rollback to an earlier revision brings back the old key" .) }}
 {{- end }}
 data:
   token: {{ dig "data" "token" (randAlphaNum 64 | b64enc) $current }}

@@ -74,13 +74,12 @@ def password(lab, cache, references):
     say("after the loss of all volumes, the first response of each member demands a login")
     imported = run_forwarded(store, "store-0", "etcdctl snapshot import final.db --prefix=/; etcdctl get /later --print-value-only")
     assert imported.endswith("\n2\n"), imported
-    refusal = first.run("kubectl delete secret store-peer-ca; helm upgrade store packaging/helm --values values.yaml 2>&1", check=False)
+    check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
+    token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
+    refusal = first.run("kubectl delete secret store-peer-ca store-token-key; helm upgrade store packaging/helm --values values.yaml 2>&1", check=False)
     (deployed,) = (it["revision"] for it in json.loads(first.run("helm history store -o json")) if it["status"] == "deployed")
     put_back = refusal.split("and run: ")[1].splitlines()[0].replace("DEPLOYED", str(deployed))
     assert first.run(put_back) == "secret/store-peer-ca serverside-applied\n"
-    check_token_survives(store, lambda: store.upgrade(podAnnotations={"restart": "1"}))
-    token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
-    first.run("kubectl delete secret store-token-key")
     store.refused_upgrade("", "change podAnnotations")
     first.run("helm upgrade store packaging/helm --values values.yaml --set safety.force=true")
     store.upgrade(podAnnotations={"restart": "new key"})
