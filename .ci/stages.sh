@@ -344,7 +344,7 @@ stage careless default test "a careless operator installs, renews and rotates" "
 stage_careless() {
   local seeds=2
   [[ $tier != release ]] || seeds=40
-  { printf '0 %s\n' "refusals reinstall_two new_disks" "lose_directory leak restore keep_volume" "expire lose_directory remove_and_add renumber"; seq "$seeds"; } |
+  { printf '0 %s\n' "refusals new_disks remove_and_add reinstall_two" "lose_directory leak restore keep_volume" "expire lose_directory renumber"; seq "$seeds"; } |
     xargs -L 1 -P 4 timeout --foreground 600 tests/suites/handbook/careless "$bin"
 }
 

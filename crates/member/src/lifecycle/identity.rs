@@ -96,7 +96,8 @@ pub(super) fn check_cluster(
     let is_listed = |member: &&Member| member.peer_urls.iter().any(|url| others.contains(&url));
     let voters = cluster.members.iter().filter(|member| !member.is_learner);
     let listed_voters = voters.clone().filter(is_listed).count();
-    let is_replacement = lists_this_member(config, cluster) && (others.is_empty() || listed_voters > 0);
+    let has_listed_member = cluster.members.iter().any(|member| is_listed(&member));
+    let is_replacement = lists_this_member(config, cluster) && (others.is_empty() || has_listed_member);
     if is_replacement || 2 * listed_voters > voters.count() {
         return Ok(());
     }

@@ -168,14 +168,15 @@ fn lost_quorum(own_name: &str, cluster: &ExistingCluster, answers: &Answers) -> 
 }
 
 /// The reason to wait if only an operator can admit this process.
-fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
+fn manual_admission(config: &Config, cluster: &ExistingCluster, has_quorum: bool) -> String {
     let (name, urls) = (&config.name, config.peer_urls.join(","));
     if cluster.awaits(&config.peer_urls) {
-        "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, if you \
-         are certain that this one has never run, start it once with --strict-bootstrap=false, or change \
-         ETCD_STRICT_BOOTSTRAP if that is set"
-            .to_owned()
-    } else if let Some(former) = cluster.members.iter().find(|member| member.name == *name) {
+        return "its cluster lists it as a new member, but has no quorum to confirm that. Start the other members; or, \
+                if you are certain that this one has never run, start it once with --strict-bootstrap=false, or change \
+                ETCD_STRICT_BOOTSTRAP if that is set"
+            .to_owned();
+    }
+    let admission = if let Some(former) = cluster.members.iter().find(|member| member.name == *name) {
         let command = if former.is_learner {
             format!("remove {}", former.id())
         } else {
@@ -187,7 +188,15 @@ fn manual_admission(config: &Config, cluster: &ExistingCluster) -> String {
         )
     } else {
         format!("its cluster does not list it. To add it, run: etcdctl member add {name} --learner --peer-urls={urls}")
+    };
+    if has_quorum {
+        return admission;
     }
+    // This process may not know that other voters are empty too, because its `--initial-cluster` can be outdated.
+    format!(
+        "{admission}; that needs a quorum, and no member confirms one. Start the other members, or if half or more of \
+         the voters have lost their data, run etcdutl recover on a survivor"
+    )
 }
 
 impl Lifecycle {
@@ -308,7 +317,7 @@ impl Lifecycle {
                 } else {
                     lost_quorum(&self.config.name, &cluster, &answers)
                 };
-                let reason = lost.unwrap_or_else(|| manual_admission(&self.config, &cluster));
+                let reason = lost.unwrap_or_else(|| manual_admission(&self.config, &cluster, is_current));
                 self.wait_to_join(join, reason, REFUSAL_INTERVAL)
             }
             Step::Form { is_first: true } => self.found(join),
@@ -327,9 +336,11 @@ impl Lifecycle {
             }
             Step::Start(cluster) => self.admitted(join, cluster),
             Step::Ask(cluster) => {
-                if !is_current {
-                    join.lost_quorum = lost_quorum(&self.config.name, &cluster, &answers);
-                }
+                join.lost_quorum = if is_current {
+                    None
+                } else {
+                    lost_quorum(&self.config.name, &cluster, &answers)
+                };
                 self.apply(join, cluster, is_current, survey.local)
             }
         }

@@ -85,3 +85,40 @@ fn a_member_with_a_corrupt_revision_starts_whether_or_not_it_is_salvaged() {
         assert_eq!(lifecycle.feed(LATER, Event::Salvaged(result)), Action::Start(entry));
     }
 }
+
+#[test]
+fn an_emptied_member_names_the_recovery_only_without_a_quorum() {
+    // Its list lacks c, so it cannot see that c is empty too.
+    let config = Config {
+        auto_join: false,
+        ..config("a", &["a", "b"])
+    };
+    for is_current in [true, false] {
+        let mut lifecycle = joining(&config, Event::Empty);
+        let status = Status {
+            is_current,
+            ..running(&["a", "b", "c"], Some("etcd-cluster"))
+        };
+        assert_eq!(decide(&mut lifecycle, &[("b", status)], ROOMY), None);
+        assert!(lifecycle.reason().contains("etcdctl member replace a"), "{}", lifecycle.reason());
+        assert_eq!(lifecycle.reason().contains("run etcdutl recover on a survivor"), !is_current);
+    }
+}
+
+#[test]
+fn the_only_voter_names_the_recovery_if_a_learner_has_its_data() {
+    let config = Config {
+        auto_join: false,
+        ..config("a", &["a", "b"])
+    };
+    let mut status = running(&["a", "b"], Some("etcd-cluster"));
+    status.is_current = false;
+    status.cluster.as_mut().unwrap().members[1].is_learner = true;
+    let mut lifecycle = joining(&config, Event::Empty);
+    assert_eq!(decide(&mut lifecycle, &[("b", status)], ROOMY), None);
+    assert!(
+        lifecycle.reason().starts_with("the voters [a] have no data"),
+        "{}",
+        lifecycle.reason()
+    );
+}
