@@ -122,12 +122,13 @@ def distant(default: Figures, early: Figures) -> str:
 
 
 def failover(output: str) -> str:
-    found = re.findall(r"== (\w+) (\w+)\ngap: median (\d+) ms, .* maximum (\d+) ms\nputs: (\d+) of (\d+) failed", output)
+    summary = r"other-puts: (\d+) of (\d+) calls failed; longest pause: median (\d+) ms, maximum (\d+) ms"
+    found = re.findall(rf"== (\w+) (\w+)\n.*?{summary}", output, re.DOTALL)
     if len(found) != output.count("== "):
         raise ValueError(f"cannot read the output of failover:\n{output}")
     rows = (
         [{"kill": "killed", "freeze": "frozen"}[fault], server, median, maximum, rounded(100 * int(failed) / int(total))]
-        for fault, server, median, maximum, failed, total in found
+        for fault, server, failed, total, median, maximum in found
     )
     return table(["leader", "server", "median gap (ms)", "maximum gap (ms)", "failed puts (%)"], rows, labels=2)
 

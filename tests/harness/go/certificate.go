@@ -17,15 +17,11 @@ import (
 	"time"
 )
 
-// A Certificate describes a certificate for 127.0.0.1 and the hosts of a [Network] that is valid for both servers and clients.
+// A Certificate describes a certificate for 127.0.0.1 that is valid for both servers and clients.
 type Certificate struct {
 	// CommonName defaults to "test".
 	CommonName   string
 	Organization []string
-	// Nameless leaves out the common name, as the gRPC proxy requires.
-	Nameless bool
-	// Addresses are valid in addition to the usual ones.
-	Addresses []net.IP
 	// RSA selects RSA 2048, the key type of kubeadm, instead of ECDSA P-256.
 	RSA bool
 	// Days until it expires; 0 means 365. It has been valid for a year.
@@ -41,10 +37,6 @@ func (c *Cluster) Issue(certificate Certificate, certFile, keyFile string) tls.C
 	}
 	template, key := certificate.template()
 	template.KeyUsage, template.IPAddresses = x509.KeyUsageDigitalSignature, []net.IP{net.IPv4(127, 0, 0, 1)}
-	for host := range maxHosts {
-		template.IPAddresses = append(template.IPAddresses, net.ParseIP(hostAddress(host)))
-	}
-	template.IPAddresses = append(template.IPAddresses, certificate.Addresses...)
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	leaf := c.sign(certFile, template, c.ca.Leaf, key, c.ca.PrivateKey)
 	c.writePEM(keyFile, "PRIVATE KEY", Must(x509.MarshalPKCS8PrivateKey(key)))
@@ -57,9 +49,6 @@ func (c Certificate) template() (*x509.Certificate, crypto.Signer) {
 		NotBefore:             time.Now().AddDate(-1, 0, 0),
 		NotAfter:              time.Now().AddDate(0, 0, cmp.Or(c.Days, 365)),
 		BasicConstraintsValid: true,
-	}
-	if c.Nameless {
-		template.Subject = pkix.Name{Organization: []string{"nameless"}}
 	}
 	if c.RSA {
 		return template, Must(rsa.GenerateKey(rand.Reader, 2048))

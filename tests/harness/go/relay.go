@@ -12,8 +12,6 @@ import (
 type Link struct {
 	// Delay applies in each direction, in addition to [Config.RoundTrip].
 	Delay time.Duration
-	// BytesPerSecond limits each direction of each connection; 0 is unlimited.
-	BytesPerSecond int
 	// Cut closes open connections, and each new one.
 	Cut bool
 }
@@ -76,21 +74,19 @@ func (r *Relay) Impair(source *Member, link Link) {
 	r.links[source] = link
 	r.mutex.Unlock()
 	if link.Cut {
-		r.Reset(source)
+		r.reset(source)
 	}
 }
 
-// Reset closes the open connections from a member, or all if the source is nil. It returns their number.
-func (r *Relay) Reset(source *Member) (closed int) {
+// reset closes the open connections from a member, or all if the source is nil.
+func (r *Relay) reset(source *Member) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	for conn, from := range r.sources {
 		if source == nil || from == source {
 			conn.Close()
-			closed++
 		}
 	}
-	return closed
 }
 
 // Close is a permanent one-way cut: connections to the member are refused, while it can still open its own.
@@ -162,9 +158,6 @@ func (r *Relay) copy(to io.Writer, from io.Reader, source *Member, done chan<- s
 			n, err := from.Read(buffer)
 			link := r.link(source)
 			// Throttle before the queue, so that the sender gets backpressure.
-			if link.BytesPerSecond > 0 {
-				time.Sleep(time.Duration(n) * time.Second / time.Duration(link.BytesPerSecond))
-			}
 			time.Sleep(time.Until(r.admit(n)))
 			chunks <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(link.Delay)}
 			if err != nil {

@@ -31,12 +31,25 @@ type cluster struct {
 	etcd      *clientv3.Client
 }
 
-// newCluster takes the directory of etcd's binaries, and one for data and logs.
-func newCluster(bin, dir string) *cluster {
+// newControlPlane has no member yet, and does not start its API server.
+func newControlPlane(bin, dir string) *cluster {
 	must(os.MkdirAll(dir, 0o700))
 	// All parties share one certificate, which makes its holder the administrator of Kubernetes.
 	admin := &harness.Certificate{CommonName: "admin", Organization: []string{"system:masters"}}
 	c := &cluster{Cluster: harness.New(harness.Config{Dir: dir, TLS: admin}), bin: bin}
+	files := rest.TLSClientConfig{CAFile: c.file("ca.pem"), CertFile: c.file("cert.pem"), KeyFile: c.file("key.pem")}
+	c.config = &rest.Config{Host: "https://" + c.ReserveAddress(), TLSClientConfig: files, QPS: -1}
+	var err error
+	c.kube, err = dynamic.NewForConfig(c.config)
+	must(err)
+	c.http, err = rest.HTTPClientFor(c.config)
+	must(err)
+	return c
+}
+
+// newCluster takes the directory of etcd's binaries, and one for data and logs.
+func newCluster(bin, dir string) *cluster {
+	c := newControlPlane(bin, dir)
 	for range 3 {
 		m := c.Add(filepath.Join(bin, "etcd"))
 		// As kubeadm sets them.
@@ -46,19 +59,10 @@ func newCluster(bin, dir string) *cluster {
 			m.Wrapper = []string{production, advertised, listening}
 		}
 	}
-	if network != nil {
-		network.Place(c.Cluster)
-	}
 	for _, m := range c.Members {
 		c.endpoints = append(c.endpoints, m.ClientURL)
 	}
-	files := rest.TLSClientConfig{CAFile: c.file("ca.pem"), CertFile: c.file("cert.pem"), KeyFile: c.file("key.pem")}
-	c.config = &rest.Config{Host: "https://" + c.ReserveAddress(), TLSClientConfig: files, QPS: -1}
 	var err error
-	c.kube, err = dynamic.NewForConfig(c.config)
-	must(err)
-	c.http, err = rest.HTTPClientFor(c.config)
-	must(err)
 	c.etcd, err = clientv3.New(clientv3.Config{Endpoints: c.endpoints, TLS: c.ClientTLS, Logger: zap.NewNop()})
 	must(err)
 	c.Start()

@@ -26,8 +26,8 @@ func main() {
 		failover(os.Args[2])
 		return
 	}
-	if faults := os.Getenv("GRAY"); faults != "" {
-		gray(os.Args[2], faults)
+	if os.Args[2] == "--lab" {
+		serveLab()
 		return
 	}
 	if os.Getenv("QUOTA") != "" {

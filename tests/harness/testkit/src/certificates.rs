@@ -51,8 +51,20 @@ impl TestCa {
     ///
     /// The name `nameless` gets no common name, as the gRPC proxy requires of its client certificate.
     pub fn issue_with_usages(&self, name: &str, hosts: &[&str], usages: Vec<ExtendedKeyUsagePurpose>, serial: u64) {
-        let mut params =
-            CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
+        self.issue_until(name, hosts.iter().map(|host| (*host).to_owned()).collect(), usages, serial, None);
+    }
+
+    /// Like [`Self::issue_with_usages`]. Without an expiry, the certificate is valid for millennia.
+    pub fn issue_until(
+        &self,
+        name: &str,
+        hosts: Vec<String>,
+        usages: Vec<ExtendedKeyUsagePurpose>,
+        serial: u64,
+        expiry: Option<std::time::SystemTime>,
+    ) {
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.not_after = expiry.map_or(params.not_after, Into::into);
         params.distinguished_name = DistinguishedName::new();
         if name != "nameless" {
             params.distinguished_name.push(DnType::CommonName, name);

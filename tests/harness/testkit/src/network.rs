@@ -10,6 +10,7 @@ use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -47,6 +48,8 @@ pub struct Link {
     pub max_bytes: Option<usize>,
     /// Packets beyond this rate wait in a queue of [`MAX_QUEUE_TIME`], and are lost if it is full.
     pub bytes_per_second: Option<u32>,
+    /// The sender of a TCP packet to this port gets a reset, as from a firewall.
+    pub rejected_port: Option<u16>,
 }
 
 /// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
@@ -58,6 +61,7 @@ struct Router {
     links: RwLock<Vec<Link>>,
     delayed: Mutex<(Delayed, u64)>,
     arrival: Condvar,
+    impaired: AtomicU64,
 }
 
 /// A handle to the network. Its threads run until the process exits.
@@ -80,6 +84,7 @@ impl Network {
             links,
             delayed: Mutex::default(),
             arrival: Condvar::new(),
+            impaired: AtomicU64::new(0),
         });
         for from in 0..router.hosts.len() {
             let router = router.clone();
@@ -94,17 +99,9 @@ impl Network {
         Ok(Network { router, round_trip })
     }
 
-    /// Applies `link` to each direction for which `selects(sender, receiver)` is true.
-    pub fn set(&self, link: Link, selects: impl Fn(u8, u8) -> bool) {
-        let hosts = &self.router.hosts;
-        let mut links = self.router.links.write().unwrap_or_else(PoisonError::into_inner);
-        for (from, sender) in hosts.iter().enumerate() {
-            for (to, receiver) in hosts.iter().enumerate() {
-                if selects(*sender, *receiver) {
-                    links[from * hosts.len() + to] = link;
-                }
-            }
-        }
+    /// The number of packets that were lost, rejected or delayed.
+    pub fn impaired_packets(&self) -> u64 {
+        self.router.impaired.load(Ordering::Relaxed)
     }
 
     /// Removes all faults. Only the base round-trip time between members remains.
@@ -149,9 +146,18 @@ impl Router {
     /// `busy_until` is when the link will have sent its queue.
     fn forward(&self, from: usize, to: usize, packet: &[u8], busy_until: &mut Instant, rng: &mut SplitMix) {
         let mut link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
-        if link.is_cut || link.max_bytes.is_some_and(|max| packet.len() > max) || rng.below(1000) < u64::from(link.loss)
-        {
+        let is_lost = link.is_cut
+            || link.max_bytes.is_some_and(|max| packet.len() > max)
+            || rng.below(1000) < u64::from(link.loss);
+        let reset = link.rejected_port.and_then(|port| reset_for(packet, port));
+        if is_lost || reset.is_some() || !link.delay.is_zero() || link.bytes_per_second.is_some() {
+            self.impaired.fetch_add(1, Ordering::Relaxed);
+        }
+        if is_lost {
             return;
+        }
+        if let Some(reset) = reset {
+            return self.write(from, &reset);
         }
         if let Some(rate) = link.bytes_per_second {
             let now = Instant::now();
@@ -197,6 +203,40 @@ impl Router {
             delayed = self.arrival.wait_timeout(delayed, wait).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
+}
+
+/// The reset with which a closed port responds to this IPv4 packet, if it is for that TCP port (RFC 9293, 3.10.7.1).
+fn reset_for(packet: &[u8], port: u16) -> Option<Vec<u8>> {
+    const TCP: u8 = 6;
+    const RST: u8 = 0x04;
+    const ACK: u8 = 0x10;
+    let segment = packet.get(usize::from(packet[0] & 0xf) * 4..)?.get(..20)?;
+    if packet[9] != TCP || segment[2..4] != port.to_be_bytes() || segment[13] & RST != 0 {
+        return None;
+    }
+    let (sequence, acknowledged) = (u32::from_be_bytes(segment[4..8].try_into().ok()?), &segment[8..12]);
+    let numbers = if segment[13] & ACK == 0 {
+        [&[0; 4][..], &sequence.wrapping_add(1).to_be_bytes(), &[0x50, RST | ACK]].concat()
+    } else {
+        [acknowledged, &[0; 4], &[0x50, RST]].concat()
+    };
+    let addresses = [&packet[16..20], &packet[12..16]].concat();
+    let mut tcp = [&segment[2..4], &segment[..2], &numbers, &[0; 6]].concat();
+    let sum = checksum(&[&addresses[..], &[0, TCP, 0, 20], &tcp].concat());
+    tcp[16..18].copy_from_slice(&sum);
+    let mut header = [&[0x45, 0, 0, 40, 0, 0, 0, 0, 64, TCP, 0, 0], &addresses[..]].concat();
+    let sum = checksum(&header);
+    header[10..12].copy_from_slice(&sum);
+    Some([header, tcp].concat())
+}
+
+/// RFC 1071, for an even number of bytes.
+fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let add = |sum: u16, word: &[u8]| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes([word[0], word[1]]));
+        sum + u16::from(carry)
+    };
+    (!bytes.chunks_exact(2).fold(0, add)).to_be_bytes()
 }
 
 /// Creates the host's TUN device in its namespace. Packets that the host sends are read from the returned file.

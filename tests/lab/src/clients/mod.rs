@@ -1,0 +1,18 @@
+//! The clients of the lab.
+//!
+//! - Our own library makes the checked load: `load`, `kv_clients`, `watchers` and `proxy`. They write the `recorder` and
+//!   the `history`.
+//! - Other libraries run in their own languages, each as a `library` process. A `session` is one of them on one of the
+//!   `routes`, and counts its harm. `sessions` drives them all, and `source` writes their events.
+
+pub mod history;
+pub mod kv_clients;
+mod library;
+pub mod load;
+pub mod proxy;
+pub mod recorder;
+pub mod routes;
+mod session;
+pub mod sessions;
+mod source;
+pub mod watchers;

@@ -1,0 +1,235 @@
+//! One client in one trial. It checks and counts the reports of its library.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+
+use super::routes::Route;
+use super::source::{ELECTION, Source, TICK};
+use crate::checks::harm::{Harm, Kind};
+use crate::hosts::journal::Time;
+
+/// The end of a fault also ends a wait. So a call or an event counts as held up if it has waited this long by then.
+const MAX_WAIT: Duration = Duration::from_secs(3);
+
+struct Call {
+    method: &'static str,
+    start: Time,
+    end: Option<Time>,
+    error: String,
+}
+
+#[derive(Default)]
+struct Stream {
+    source: String,
+    /// Each event's number and time of arrival.
+    events: Vec<(usize, Time)>,
+    has_ended: bool,
+}
+
+impl Stream {
+    fn position_at(&self, time: Time) -> usize {
+        let arrived = self.events.iter().filter(|(_, arrival)| *arrival <= time);
+        arrived.map(|(number, _)| *number).max().unwrap_or(0)
+    }
+}
+
+pub struct Session {
+    pub route: Route,
+    pub is_open: bool,
+    calls: Vec<Call>,
+    streams: BTreeMap<String, Stream>,
+    /// Those that it has not lost.
+    pub leases: Vec<i64>,
+    pub harm: Harm,
+}
+
+impl Session {
+    pub fn new(route: Route) -> Session {
+        Session {
+            route,
+            is_open: false,
+            calls: Vec::new(),
+            streams: BTreeMap::new(),
+            leases: Vec::new(),
+            harm: Harm::default(),
+        }
+    }
+
+    pub fn receive(&mut self, report: &str, now: Time) -> anyhow::Result<()> {
+        let (kind, arguments) = report.split_once(' ').unwrap_or((report, ""));
+        let (subject, detail) = arguments.split_once(' ').unwrap_or((arguments, ""));
+        match kind {
+            "opened" => {
+                ensure!(arguments.is_empty(), "it did not open its streams: {arguments}");
+                self.is_open = true;
+            }
+            "done" => {
+                let call = self.calls.get_mut(subject.parse::<usize>()?).context("an unknown call")?;
+                call.end = Some(now);
+                call.error = detail.to_owned();
+            }
+            "stream" => self.streams.entry(subject.to_owned()).or_default().source = detail.to_owned(),
+            "event" => self.receive_event(subject, detail.parse()?, now)?,
+            "empty" => self.harm.count(Kind::UnexpectedResponses, format!("{subject}: no events")),
+            "ended" => self.end_stream(subject, detail),
+            "lease" => self.leases.push(subject.parse()?),
+            "lost" => self.lose_lease(subject.parse()?, "the client gave up"),
+            _ => bail!("an unknown report: {report}"),
+        }
+        Ok(())
+    }
+
+    fn receive_event(&mut self, name: &str, number: usize, now: Time) -> anyhow::Result<()> {
+        let stream = self.streams.get_mut(name).context("an unknown stream")?;
+        let position = stream.position_at(now);
+        // An observer may skip proclamations.
+        if number <= position || number > position + 1 && stream.source != ELECTION {
+            self.harm
+                .count(Kind::UnexpectedResponses, format!("{name}: event {number} after {position}"));
+        }
+        stream.events.push((number, now));
+        Ok(())
+    }
+
+    pub fn end_stream(&mut self, name: &str, reason: &str) {
+        if !std::mem::replace(&mut self.streams.entry(name.to_owned()).or_default().has_ended, true) {
+            self.harm.count(Kind::EndedStreams, format!("{name}: {reason}"));
+        }
+    }
+
+    pub fn lose_lease(&mut self, id: i64, reason: &str) {
+        if self.leases.contains(&id) {
+            self.leases.retain(|other| *other != id);
+            self.harm.count(Kind::LostLeases, reason.to_owned());
+        }
+    }
+
+    /// The command for its next call, if that is due. Calls keep their rate, whether or not earlier ones have ended.
+    pub fn next_call(&mut self, since: Time, now: Time) -> Option<String> {
+        let number = self.calls.len();
+        if now < since + Duration::from_secs(number as u64) / self.route.rate {
+            return None;
+        }
+        let method = self.route.methods[number % self.route.methods.len()];
+        self.calls.push(Call {
+            method,
+            start: now,
+            end: None,
+            error: "no response".to_owned(),
+        });
+        Some(format!("{} {method} {number}", self.route.name))
+    }
+
+    /// Whether a call of each method has succeeded that started after this time.
+    pub fn has_worked_since(&self, since: Time) -> bool {
+        let successes = self.calls.iter().filter(|call| call.start > since && call.error.is_empty());
+        self.route
+            .methods
+            .iter()
+            .all(|method| successes.clone().any(|call| call.method == *method))
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.calls.iter().all(|call| call.end.is_some())
+    }
+
+    /// The open streams that have not delivered the last event of their source.
+    pub fn streams_behind(&self, source: &Source) -> Vec<String> {
+        let is_behind =
+            |stream: &Stream| !stream.has_ended && stream.position_at(Time::MAX) < source.position(&stream.source);
+        self.streams
+            .iter()
+            .filter(|(_, stream)| is_behind(stream))
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// Counts the calls that ended after the first fault began. `since_fault` gives the age of the latest fault.
+    pub fn count_calls(&mut self, faults: &Range<Time>, source: &Source, since_fault: impl Fn(Time) -> Duration) {
+        let calls = || self.calls.iter().filter(|call| call.end.is_none_or(|end| end >= faults.start));
+        for call in calls() {
+            self.harm.calls += 1;
+            let text = format!("{} after {:.1} s", call.method, since_fault(call.start).as_secs_f64());
+            if !call.error.is_empty() {
+                self.harm.count(Kind::FailedCalls, format!("{text}: {}", call.error));
+                self.harm
+                    .note_disruption(since_fault(call.start), format!("{text}: {}", call.error));
+            } else if call.start + MAX_WAIT <= faults.end && call.end > Some(faults.end) {
+                self.harm
+                    .note_disruption(since_fault(call.start), format!("{text} waited for the end of the fault"));
+            }
+        }
+        let mut ends: Vec<Time> = calls().filter(|call| call.error.is_empty()).filter_map(|call| call.end).collect();
+        ends.push(faults.start);
+        ends.sort_unstable();
+        self.harm.longest_pause = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+
+        let Some((version, written)) = source.ticks().rfind(|(_, written)| *written + MAX_WAIT <= faults.end) else {
+            return;
+        };
+        for (name, stream) in &self.streams {
+            if stream.source == TICK && !stream.has_ended && stream.position_at(faults.end) < version {
+                self.harm.note_disruption(
+                    since_fault(written),
+                    format!("the stream {name} waited for the end of the fault"),
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: u64) -> Time {
+        Time::from_secs(second)
+    }
+
+    fn session(reports: &[&str]) -> Session {
+        let mut session = Session::new(Route::named("clientv3-one").unwrap());
+        reports.iter().for_each(|report| session.receive(report, at(0)).unwrap());
+        session
+    }
+
+    #[test]
+    fn a_gap_or_a_repeat_is_unexpected_but_an_observer_may_skip() {
+        let unexpected = |source: &str, last: &str| {
+            let reports = [&format!("stream s {source}")[..], "event s 1", last];
+            session(&reports).harm.counts[Kind::UnexpectedResponses as usize]
+        };
+        assert_eq!(
+            ["event s 1", "event s 2", "event s 3"].map(|last| unexpected(TICK, last)),
+            [1, 0, 1]
+        );
+        assert_eq!(["event s 1", "event s 3"].map(|last| unexpected(ELECTION, last)), [1, 0]);
+    }
+
+    #[test]
+    fn each_stream_and_lease_counts_once() {
+        let harm = session(&["stream s tick", "ended s closed", "ended s closed", "lease 7", "lost 7", "lost 7"]).harm;
+        assert_eq!(harm.counts, [0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn a_call_is_disrupted_if_it_fails_or_only_the_end_of_the_fault_releases_it() {
+        for (start, end, error, disrupted) in [
+            (11, 12, " timeout", true),
+            (11, 16, "", true),
+            (13, 16, "", false),
+            (9, 14, "", false),
+        ] {
+            let mut session = session(&[]);
+            session.next_call(at(0), at(start)).unwrap();
+            session.receive(&format!("done 0{error}"), at(end)).unwrap();
+            session.count_calls(&(at(1)..at(15)), &Source::default(), |time| time - at(1));
+            assert_eq!(
+                session.harm.last_disruption.map(|(after, _)| after),
+                disrupted.then(|| at(start - 1))
+            );
+        }
+    }
+}
