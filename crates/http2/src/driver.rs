@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 use std::future::Future;
+use std::io::ErrorKind;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -20,6 +21,7 @@ use crate::frame::{self, ErrorCode, FrameHeader, HEADER_LEN};
 use crate::ready::{Ready, SHUTDOWN, SlotWaker, TIMER};
 use crate::wire::{Event, H2Error, OUTPUT_HIGH_WATERMARK, Wire};
 
+const CLOSED: &str = "the peer closed the connection";
 /// Maximum size of one read.
 const READ_BYTES: usize = 64 * 1024;
 /// Reading pauses while more output than this is pending, so a peer that does not read cannot cause more work.
@@ -218,8 +220,10 @@ where
         let read = buffer.filled().len();
         let outcome = match result {
             Poll::Pending => Poll::Pending,
+            // TLS reports a close without `close_notify` as this error. A process that is killed sends none.
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Err(CLOSED.to_owned())),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
-            Poll::Ready(Ok(())) if read == 0 => Poll::Ready(Err(String::from("the peer closed the connection"))),
+            Poll::Ready(Ok(())) if read == 0 => Poll::Ready(Err(CLOSED.to_owned())),
             Poll::Ready(Ok(())) => {
                 self.process_input(&scratch[..leftover_len + read], leftover_len);
                 Poll::Ready(Ok(()))

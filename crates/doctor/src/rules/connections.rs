@@ -186,7 +186,13 @@ static FAULTS: [Fault; 19] = [
         ["Check that the host still has that address, and its routes and firewall."; 2],
     ),
     refusal(
-        &["eof", "reset by peer", "connection was closed", "connection closed"],
+        &[
+            "eof",
+            "reset by peer",
+            "connection was closed",
+            "connection closed",
+            "closed the connection",
+        ],
         "The other side closes the connection: a TLS port that gets plaintext or rejects a certificate, or a proxy whose \
          member is down.",
         ["Check the URL's scheme, and search the member's log for \"rejected connection\"."; 2],

@@ -2,8 +2,11 @@
 
 use super::common;
 
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +14,7 @@ use common::peer::*;
 use common::{PREFACE, TestService, frame, framed, serve};
 use http2::client::{Client, Options, connect};
 use http2::{Config, Encoded, Metadata};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 fn pair(config: Config, options: Options) -> (Client, Arc<TestService>) {
     let service = Arc::new(TestService::default());
@@ -220,6 +223,23 @@ async fn a_lost_connection_fails_all_calls() {
         14
     );
     assert_eq!(service.hanging.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn a_truncated_tls_stream_is_an_ordinary_close() {
+    struct Truncated;
+    impl AsyncRead for Truncated {
+        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "no close_notify")))
+        }
+    }
+    let (client, connection) = connect(tokio::io::join(Truncated, tokio::io::sink()), Options::default());
+    tokio::spawn(connection);
+    let failed = client
+        .unary("/test.Toy/Echo", &no_metadata(), None, Encoded::empty())
+        .await
+        .unwrap_err();
+    assert_eq!(&*failed.status.message, "connection lost: the peer closed the connection");
 }
 
 #[tokio::test]
