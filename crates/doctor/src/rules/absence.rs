@@ -58,7 +58,7 @@ fn why_absent(cluster: &Cluster<'_>, member: &Member<'_>) -> Explanation {
 }
 
 /// A member in a crash loop is down most of the time, so the doctor rarely finds it running. The other members record
-/// each lost connection to it, and those events show the loop.
+/// each lost connection to it. Those events show the loop, but restarts and partitions cause them too.
 fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> {
     let losses = |other: &Member<'_>| {
         let is_loss = |it: &&Event| it.kind == "peer-lost" && it.detail == member.id && it.age_ms < FAILED_START_MS;
@@ -66,7 +66,7 @@ fn repeated_exits(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<String> 
     };
     let count = cluster.responding().filter_map(losses).max().filter(|count| *count >= 3)?;
     Some(format!(
-        " It has come and gone {count} times in 10 min, so it keeps exiting or being killed, as for lack of memory."
+        " It has come and gone {count} times in 10 min: it keeps exiting, was restarted, or its network fails."
     ))
 }
 

@@ -16,13 +16,17 @@ pub(super) const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
 const SLOW_CAUSES: [&str; 4] = ["database-stalled", "slow-disk", "slow-cpu", "lagging"];
 
 /// The evidence and the advice for each cause of `quorate_unfit`.
-fn explain(cause: &str) -> (&'static str, String) {
+fn explain(cause: &str, is_leader_quarantined: bool) -> (&'static str, String) {
     const NETWORK: &str = "Check the routes, firewalls and peer certificates between it and the other members.";
     let mtu = format!("Check that large packets pass in both directions between it and the leader: {LARGE_PING}.");
     const DISK: &str = "Check its volume and the kernel log, and compare `iostat -x 1` with the other hosts.";
     const CPU: &str = "Compare its CPU limit and its host's load with the other members'.";
     let (evidence, advice) = match cause {
         "no-quorum" => ("no leader confirms its reads", NETWORK),
+        "entries-lost" if is_leader_quarantined => (
+            "it probably needs a snapshot, which the quarantined leader cannot send",
+            "Bring back any other voter that is down, so that it can lead.",
+        ),
         "entries-lost" => (
             "the leader's entries do not reach it, probably because large packets are lost",
             &*mtu,
@@ -40,12 +44,15 @@ fn explain(cause: &str) -> (&'static str, String) {
     (evidence, advice.to_owned())
 }
 
-pub(super) fn unfit(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+pub(super) fn unfit(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
+    let is_leader_quarantined = cluster
+        .leader()
+        .is_some_and(|leader| earlier.is_about(&["member-quarantined"], leader));
     let describe = |member: &Member<'_>| {
         let (labels, _) = member.scrapes().last()?.each("quorate_unfit").find(|(_, value)| *value > 0.0)?;
         // A quarantine has its own finding.
         let cause = label(labels, "cause").filter(|cause| *cause != "damaged")?;
-        let (reason, advice) = explain(cause);
+        let (reason, advice) = explain(cause, is_leader_quarantined);
         let action = match member.last("etcd_server_feature_enabled name=StepAside") {
             _ if member.is_learner => "falls behind the voters",
             _ if SLOW_CAUSES.contains(&cause) => "keeps its clients",

@@ -89,6 +89,7 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         return vec![quorum_unreachable(cluster, &unknown)];
     }
     let is_never_started = absent.iter().all(|member| member.state == State::NeverStarted);
+    let waiting = absent.iter().filter(|member| member.is_waiting).count();
     let (evidence, advice) = if up < needed {
         (
             format!(
@@ -103,6 +104,9 @@ pub(super) fn quorum(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             if !cluster.has_formed() {
                 "The cluster has never formed, or the members that respond have lost their data. Start the other members \
                  with the same --initial-cluster."
+            } else if up + waiting >= needed {
+                "Enough voters for a quorum have a running process. Read the finding member-waiting, and recover \
+                 nothing unless it says so. Start any member that has no process."
             } else if is_never_started {
                 "Start the member that was added. If that is impossible, stop a survivor and run \
                  `etcdutl recover --data-dir=DIR --dry-run` there: removing a member needs a quorum."

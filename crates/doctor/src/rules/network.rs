@@ -274,7 +274,7 @@ pub(super) fn slow_links(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
 
 /// Under load, a healthy follower is always some entries behind. So it lags only if, at the end of the examination, it
 /// has not applied what the leader had committed at the start.
-pub(super) fn lagging(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
+pub(super) fn lagging(cluster: &Cluster<'_>, earlier: &Findings) -> Vec<Finding> {
     let describe = |member: &Member<'_>| {
         if !member.is_up() {
             return None;
@@ -317,6 +317,12 @@ pub(super) fn lagging(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
             )
         } else if member.change(APPLIED)? > 0.0 {
             (" Entries arrive slowly.".to_owned(), "its bandwidth and disk".to_owned())
+        } else if earlier.is_about(&["member-quarantined"], leader) {
+            (
+                " It commits no entry: it probably needs a snapshot, which the quarantined leader cannot send."
+                    .to_owned(),
+                "the other voters, and bring back any that is down, so that it can lead".to_owned(),
+            )
         } else {
             let cause = " It commits no entry: unless its disk hangs, large packets are probably lost.";
             (cause.to_owned(), format!("the MTU between it and the leader with {LARGE_PING}"))

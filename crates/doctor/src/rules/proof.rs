@@ -129,7 +129,12 @@ pub(super) fn unverified(cluster: &Cluster<'_>, _: &Findings) -> Vec<Finding> {
         "" => String::new(),
         error => format!(" ({error})"),
     };
-    let no_hash = format!("{ROOT} At a quiet time, `etcdctl endpoint hashkv --cluster -w table` also compares them.");
+    let by_hand = "At a quiet time, `etcdctl endpoint hashkv --cluster -w table` compares them.";
+    let no_hash = match crate::plan_hashes(cluster.evidence) {
+        Ok(_) => format!("{ROOT} {by_hand}"),
+        // The doctor chose not to ask, so no permission would help.
+        Err(_) => by_hand.to_owned(),
+    };
     let describe = |gap: Gap, before: &str, after: &str, advice: &str| {
         let text = |members: &[&Member<'_>]| format!("{before} {}{after}.", names(members.iter().copied()));
         about(cluster, gap, "not-verified", text, advice)

@@ -66,6 +66,32 @@ fn a_member_that_is_cut_off_is_explained_by_the_error_of_its_links() {
 }
 
 #[test]
+fn a_closed_grpc_connection_is_explained() {
+    let mut evidence = healthy();
+    silence(&mut evidence, 3);
+    let error = "connection lost: the peer closed the connection".to_owned();
+    evidence.probes[2].errors.insert("Status".to_owned(), error);
+    assert_first(&evidence, "member-unknown", "a proxy whose member is down");
+}
+
+#[test]
+fn a_quarantined_leader_explains_a_follower_that_gets_no_entries() {
+    let mut evidence = healthy();
+    set(&mut evidence, 2, metrics::COMMITTED, [90.0; 2]);
+    set(&mut evidence, 2, metrics::APPLIED, [90.0; 2]);
+    set(&mut evidence, 2, "quorate_unfit{cause=\"entries-lost\"}", [1.0; 2]);
+    let mentioning = |evidence: &Evidence, phrase: &str| {
+        let mut findings = diagnose(evidence).findings;
+        findings.retain(|finding| finding.evidence.contains(phrase) || finding.advice.contains(phrase));
+        Vec::from_iter(findings.iter().map(|finding| finding.id))
+    };
+    assert_eq!(mentioning(&evidence, "MTU"), ["lagging-follower", "member-unfit"]);
+    set(&mut evidence, 1, "quorate_quarantined{evidence=\"hash\"}", [1.0; 2]);
+    assert_eq!(mentioning(&evidence, "quarantined leader"), ["lagging-follower", "member-unfit"]);
+    assert!(mentioning(&evidence, "MTU").is_empty());
+}
+
+#[test]
 fn a_cluster_that_has_never_formed_needs_no_recovery() {
     let mut evidence = healthy();
     evidence.members.iter_mut().for_each(|member| member.client_urls.clear());
@@ -123,9 +149,31 @@ fn a_waiting_process_is_quoted() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
     evidence.probes[2].accepts_connections = Some(true);
-    let error = format!("{}waiting to join a cluster: no room", crate::internal::WAITING);
+    // Not the constant, because saved bundles have this prefix.
+    let error = "no member runs there yet: waiting to join a cluster: no room".to_owned();
     evidence.probes[2].errors.insert("/metrics".to_owned(), error);
     assert_first(&evidence, "member-waiting", "waiting to join a cluster: no room");
+}
+
+#[test]
+fn voters_that_are_starting_need_no_recovery() {
+    let advice = |evidence: &Evidence| {
+        let findings = diagnose(evidence).findings;
+        findings.into_iter().find(|finding| finding.id == "quorum-lost").unwrap().advice
+    };
+    let mut evidence = healthy();
+    [2, 3].into_iter().for_each(|id| kill(&mut evidence, id));
+    fail_reads(&mut evidence, 1);
+    assert!(advice(&evidence).contains("etcdutl recover"));
+    for id in [2, 3] {
+        evidence.probes[id - 1].errors = [
+            ("Status".to_owned(), "no response in time".to_owned()),
+            ("/metrics".to_owned(), format!("{}opening the database", crate::internal::WAITING)),
+        ]
+        .into();
+        let advice = advice(&evidence);
+        assert!(advice.contains("member-waiting") && !advice.contains("etcdutl recover"), "{advice}");
+    }
 }
 
 #[test]

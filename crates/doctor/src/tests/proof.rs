@@ -87,6 +87,22 @@ fn a_large_etcd_member_is_asked_only_for_a_stored_hash() {
 }
 
 #[test]
+fn a_hash_that_the_doctor_did_not_request_needs_no_permission() {
+    let advice = |evidence: &Evidence| {
+        let findings = diagnose(evidence).findings;
+        findings.into_iter().find(|finding| finding.id == "not-verified").unwrap().advice
+    };
+    let mut evidence = healthy();
+    evidence.hashes.clear();
+    (1..=3).for_each(|id| set(&mut evidence, id, IN_USE_BYTES, [1e9; 2]));
+    assert!(advice(&evidence).contains("root"));
+    // Without a report, the member is etcd.
+    evidence.probes[2].report = None;
+    let advice = advice(&evidence);
+    assert!(advice.contains("hashkv") && !advice.contains("root"), "{advice}");
+}
+
+#[test]
 fn silence_does_not_prove_a_lost_quorum() {
     let mut evidence = healthy();
     (1..=2).for_each(|id| silence(&mut evidence, id));
