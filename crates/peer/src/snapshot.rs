@@ -173,10 +173,10 @@ impl SnapshotSender {
         self.shared.log(Level::Info, "sending database snapshot", &fields);
         self.shared.metrics.snapshot_send_started(self.peer);
         let (term, mut highest_term) = (message.term(), self.highest_term.clone());
-        let sent = tokio::select! {
+        let (sent, is_cancelled) = tokio::select! {
             biased;
-            _ = highest_term.wait_for(|highest| *highest > term) => Err(io::Error::other("stopped").into()),
-            sent = self.post(message, image) => sent,
+            _ = highest_term.wait_for(|highest| *highest > term) => (Err(io::Error::other("stopped").into()), true),
+            sent = self.post(message, image) => (sent, false),
         };
         let host = &self.shared.host;
         match sent {
@@ -193,10 +193,13 @@ impl SnapshotSender {
                 let [index, peer, bytes] = fields;
                 let fields = [index, peer, bytes, ("error", Value::from(error.to_string()))];
                 self.shared.log(Level::Warn, "failed to send database snapshot", &fields);
-                self.status.deactivate("sendMsgSnap", "post", &error.to_string());
-                host.report_unreachable(self.peer);
+                // A later term's transfer, or the peer's removal, says nothing about the connection.
+                if !is_cancelled {
+                    self.status.deactivate("sendMsgSnap", "post", &error.to_string());
+                    host.report_unreachable(self.peer);
+                    self.shared.metrics.sent_failure(self.peer);
+                }
                 host.report_snapshot(self.peer, false);
-                self.shared.metrics.sent_failure(self.peer);
                 self.shared.metrics.snapshot_send_ended(self.peer, None);
             }
         }

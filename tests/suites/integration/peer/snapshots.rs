@@ -127,6 +127,8 @@ fn a_transfer_ends_that_of_an_earlier_term() {
                 writer
             });
             assert!(!outcome(sender).await);
+            assert_eq!(sender.recorder.unreachable(receiver.id), 0);
+            assert!(!sender.recorder.has_line("on sendMsgSnap"), "the peer became inactive");
             let current = if terms[0] > terms[1] { first } else { second };
             current.write(Bytes::from_static(b"x")).await.unwrap();
             drop(current);
