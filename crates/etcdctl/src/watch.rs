@@ -182,7 +182,8 @@ pub async fn run_process(mut process: Process) -> Result<(), (String, i32)> {
     let result = tokio::task::spawn_blocking(move || process.status()).await;
     let status = match result {
         Ok(Ok(status)) => status,
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+        // Only a name without a slash is looked up.
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound && !name.contains('/') => {
             let name = quote(&name);
             return Err((format!("exec: {name}: executable file not found in $PATH"), ERROR));
         }
@@ -266,4 +267,15 @@ fn stdin_lines() -> mpsc::Receiver<Vec<u8>> {
         }
     });
     receiver
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_command_with_a_slash_does_not_blame_the_search_path() {
+        let (message, _) = run_process(Process::new("/absent/command")).await.unwrap_err();
+        assert_eq!(message, "fork/exec /absent/command: no such file or directory");
+    }
 }

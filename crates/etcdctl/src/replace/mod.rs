@@ -266,7 +266,8 @@ impl Replacement {
                 Err(error) if error.is(Error::MemberNotFound) => return Err(error.into()),
                 Err(error) => {
                     let (reason, id) = (error_text(&error), member_id(id));
-                    let text = format!("{reason}\nMember {id} remains a learner. Repeat the command to continue.");
+                    let text =
+                        format!("{reason}\nMember {id} remains a learner. Correct that cause, and repeat the command.");
                     return Err(Exit::new(ERROR, text));
                 }
             }
