@@ -122,6 +122,9 @@ impl FeatureGates {
         Ok(())
     }
 
+    /// Whether the feature runs. Code that acts on a gate must ask this, and not [`Self::is_on`].
+    ///
+    /// The two differ in one case: `CompactHashCheck` runs if nothing sets it, although its gate is then off.
     pub fn is_enabled(&self, feature: Feature) -> bool {
         match feature {
             // It costs one request per member and compaction, so it runs unless it is turned off.
@@ -130,7 +133,8 @@ impl FeatureGates {
         }
     }
 
-    /// The gate's value by etcd's rules, for a name that comes from a table. An unknown gate is disabled.
+    /// The value that etcd would give the gate: its own setting, or else that of `AllAlpha` or `AllBeta`, or else its
+    /// stage's default. An unknown gate is off. [`Self::is_enabled`] says whether a feature runs.
     pub fn is_on(&self, name: &str) -> bool {
         let Some(gate) = find(name) else { return false };
         if let Some(on) = self.overrides.get(gate.name) {
@@ -175,5 +179,19 @@ mod tests {
     fn the_features_are_the_gates() {
         let gates = GATES.iter().filter(|gate| !gate.is_generic()).map(|gate| gate.name);
         assert!(gates.eq(Feature::ALL.iter().map(|feature| feature.name())));
+    }
+
+    #[test]
+    fn only_an_unset_compact_hash_check_runs_with_its_gate_off() {
+        let differing = |text| {
+            let mut gates = FeatureGates::default();
+            gates.set(text).unwrap();
+            let differs = |feature: &Feature| gates.is_enabled(*feature) != gates.is_on(feature.name());
+            Vec::from_iter(Feature::ALL.iter().copied().filter(differs))
+        };
+        assert_eq!(differing(""), [Feature::CompactHashCheck]);
+        for text in ["CompactHashCheck=true", "CompactHashCheck=false", "AllAlpha=true", "AllAlpha=false"] {
+            assert!(differing(text).is_empty(), "{text}");
+        }
     }
 }
