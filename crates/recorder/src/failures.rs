@@ -85,9 +85,14 @@ pub(crate) fn redact(failure: &mut Failure) {
     }
 }
 
-/// Removes the host names and addresses from a handshake's error, and keeps the words by which the doctor classifies it.
+/// Removes the host names and addresses from a handshake's error.
+///
+/// The report has the error only as text, which the doctor classifies by the phrases in its `rules/connections.rs`. So
+/// the other words must stay, including the leads below.
 fn without_names(error: &str) -> String {
-    let mut text = Vec::from_iter(error.split('"').step_by(2)).join("...");
+    let outside_quotes: Vec<&str> = error.split('"').step_by(2).collect();
+    let mut text = outside_quotes.join("...");
+    // Unquoted host names follow these, and nothing tells them from other words.
     for lead in ["valid for ", "lookup "] {
         if let Some(at) = text.find(lead) {
             text.replace_range(at + lead.len().., "...");
