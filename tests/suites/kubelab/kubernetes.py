@@ -71,13 +71,17 @@ def shows(page, heading, number, output):
 
 def shows_report(page, heading, number, run_doctor):
     """Other labs can slow the members for a moment, and earn them a lasting warning about their CPU or disk."""
-    deadline = time.monotonic() + 300
-    while True:
+
+    def matches():
+        report = re.sub(r"^WARNING:", "HEALTHY:", run_doctor())
         try:
-            return shows(page, heading, number, re.sub(r"^WARNING:", "HEALTHY:", run_doctor()))
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
+            shows(page, heading, number, report)
+        except AssertionError as difference:
+            say(difference)
+            return False
+        return True
+
+    until("a report that matches the sample", matches)
 
 
 class Cluster:
