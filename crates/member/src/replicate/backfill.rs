@@ -42,19 +42,19 @@ impl Replicator {
     }
 
     pub(super) fn tick_backfill(&mut self, effects: &mut Effects) {
-        let is_quarantined = self.is_quarantined();
-        let Some(backfill) = self.backfill.as_mut().filter(|backfill| backfill.reading.is_none()) else {
+        let Some(mut backfill) = self.backfill.take_if(|backfill| backfill.reading.is_none()) else {
             return;
         };
-        if self.ticks >= backfill.until_tick || !is_quarantined {
-            self.backfill = None;
+        if self.ticks >= backfill.until_tick || !self.is_quarantined() {
             self.node.storage_mut().withholds_snapshot = self.catch_up.is_enabled();
             return;
         }
         let storage = self.node.storage();
         for (peer, progress) in self.node.progress() {
             let lags = !progress.is_learner && progress.recent_active && progress.next <= storage.compacted();
-            if lags && backfill.tried.insert((peer, progress.next)) {
+            // Its entries can match although it has missed a restore, and only a snapshot would replace its old data.
+            let may_predate_restore = progress.next > 1 && self.is_unproven(peer);
+            if lags && !may_predate_restore && backfill.tried.insert((peer, progress.next)) {
                 // An append also names the term of the entry before it.
                 let previous = progress.next - 1;
                 backfill.terms = if previous == 0 { vec![(0, 0)] } else { Vec::new() };
@@ -63,9 +63,11 @@ impl Replicator {
                     from: previous,
                     applied: storage.evicted(),
                 });
-                return effects.extend(backfill.reading.map(Effect::ReadWal));
+                effects.extend(backfill.reading.map(Effect::ReadWal));
+                break;
             }
         }
+        self.backfill = Some(backfill);
     }
 
     pub(super) fn is_backfill(&self, read: WalRead) -> bool {

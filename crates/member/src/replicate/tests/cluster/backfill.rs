@@ -1,5 +1,6 @@
 //! A quarantined leader whose snapshot fails serves a voter from its WAL.
 
+use super::catch_up::{ABSENT, LEADER, with_absent_initial_member};
 use super::lagging::with_lagging_follower;
 use super::*;
 use crate::replicate::backfill::SNAPSHOT_PAUSE_ELECTIONS;
@@ -31,6 +32,19 @@ fn a_voter_gets_compacted_entries_from_the_wal_of_a_quarantined_leader() {
     run(&mut cluster, leader, 10);
     assert!(cluster.applied[lagging] == cluster.applied[leader]);
     assert_eq!(cluster.snapshots_sent, 1);
+}
+
+#[test]
+fn a_voter_that_may_have_missed_a_restore_gets_no_entries_from_the_wal() {
+    for (client_urls, is_served) in [(vec!["http://absent".to_owned()], true), (Vec::new(), false)] {
+        let mut cluster = with_absent_initial_member(client_urls);
+        cluster.partitioned = vec![false, true, false];
+        cluster.members[LEADER].enable_fitness(super::fitness::DEFAULT.unwrap());
+        cluster.step(LEADER, Input::Quarantine);
+        cluster.step(LEADER, Input::SnapshotSent(MemberId(ABSENT as u64 + 1), false));
+        run(&mut cluster, LEADER, 10);
+        assert_eq!(cluster.applied[ABSENT] == cluster.applied[LEADER], is_served);
+    }
 }
 
 #[test]

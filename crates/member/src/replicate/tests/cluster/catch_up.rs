@@ -3,8 +3,8 @@
 use super::*;
 use crate::wal_extent::WalExtent;
 
-const LEADER: usize = 0;
-const ABSENT: usize = 2;
+pub(super) const LEADER: usize = 0;
+pub(super) const ABSENT: usize = 2;
 const SEGMENT_BYTES: u64 = 100_000;
 const LARGE: u64 = 1 << 30;
 
@@ -124,7 +124,7 @@ fn a_member_without_an_entry_of_an_elected_leader_needs_a_snapshot() {
 }
 
 /// The absent member is an initial one, and has not followed the current leader.
-fn with_absent_initial_member(client_urls: Vec<String>) -> TestCluster {
+pub(super) fn with_absent_initial_member(client_urls: Vec<String>) -> TestCluster {
     let mut cluster = miss_writes(led_by(LEADER), LARGE);
     transfer(&mut cluster, LEADER, 1);
     transfer(&mut cluster, 1, LEADER);
