@@ -227,6 +227,8 @@ impl Lifecycle {
     }
 
     pub(super) fn continue_join(&mut self, mut join: Box<Join>, event: Event) -> Action {
+        // It explains only a refusal of the request that follows its survey.
+        let lost_quorum = join.lost_quorum.take();
         match (std::mem::replace(&mut join.stage, Stage::Survey), event) {
             (Stage::List, Event::Listed(initial_cluster)) => {
                 join.config.initial_cluster = initial_cluster;
@@ -259,7 +261,7 @@ impl Lifecycle {
                 self.start(Entry::Join(cluster))
             }
             (_, Event::Admitted(Err(reason)) | Event::Done(Err(reason))) => {
-                let reason = match join.lost_quorum.take() {
+                let reason = match lost_quorum {
                     Some(cause) => format!("{cause}. Also, {reason}"),
                     None => reason,
                 };

@@ -106,6 +106,26 @@ fn an_emptied_member_names_the_recovery_only_without_a_quorum() {
 }
 
 #[test]
+fn a_lost_quorum_explains_only_the_refusal_that_follows_its_survey() {
+    for is_admitted in [false, true] {
+        let mut status = running(&["a", "b"], Some("etcd-cluster"));
+        status.is_current = false;
+        let mut lifecycle = joining(&config("a", &["a", "b"]), unusable());
+        let action = decide(&mut lifecycle, &[("b", status)], ROOMY);
+        assert!(matches!(action, Some(Action::Ask { is_trial: true, .. })), "{action:?}");
+        if is_admitted {
+            lifecycle.feed(LATER, Event::Admitted(Ok(Vec::new())));
+            lifecycle.feed(LATER, Event::Done(Err("it has failed".to_owned())));
+        } else {
+            lifecycle.feed(LATER, Event::Admitted(Err("it has failed".to_owned())));
+        }
+        let reason = lifecycle.reason();
+        assert!(reason.ends_with("it has failed"), "{reason}");
+        assert_eq!(reason.contains("etcdutl recover"), !is_admitted, "{reason}");
+    }
+}
+
+#[test]
 fn the_only_voter_names_the_recovery_if_a_learner_has_its_data() {
     let config = Config {
         auto_join: false,
