@@ -42,6 +42,22 @@ async fn an_emptied_member_stays_out_until_it_is_added_again() {
     assert_eq!(cluster.status(2).await.header.unwrap().member_id, added.member.unwrap().id);
 }
 
+/// A member that has kept only its separate WAL still has its old ID.
+#[tokio::test]
+async fn a_removed_member_advises_to_move_a_separate_wal_aside_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(2, "key", "value").await;
+    let id = cluster.status(2).await.header.unwrap().member_id;
+    cluster.kill(2);
+    let _: pb::MemberRemoveResponse = cluster.call(0, MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await;
+    // After this, both members have applied the removal.
+    cluster.put(1, "removed", "").await;
+    cluster.specs[2].spawn().wait_for_exit(WAIT_TIMEOUT);
+    let log = cluster.log(2);
+    assert!(log.contains("and the files in any --wal-dir aside"), "{log}");
+}
+
 #[tokio::test]
 async fn an_emptied_member_that_starts_first_does_not_vote() {
     let dir = tempfile::tempdir().unwrap();

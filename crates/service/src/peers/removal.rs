@@ -121,8 +121,9 @@ async fn claimants(monitor: &RemovalMonitor, node: &Arc<Node>, incarnation: u64)
 fn log_removal(node: &Node, claimants: &[Address]) {
     let by: Vec<String> = claimants.iter().map(|(id, url)| format!("{id} at {url}")).collect();
     let advice = "its data is unchanged: keep it until you are sure that the other members have all of it. To rejoin, \
-                  move it aside, and add the member again, which --auto-join does at its next start. Only to continue \
-                  with this data instead, stop the members that removed this one, then restart it";
+                  move its data directory and the files in any --wal-dir aside, and add the member again, which \
+                  --auto-join does at its next start. Only to continue with this data instead, stop the members that \
+                  removed this one, then restart it";
     log::error(
         REMOVED,
         &[
