@@ -1,11 +1,10 @@
 //! Samples what a member can run out of, for the metrics. A file system can hang, so no scrape asks one.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::Target;
 use config::Config;
 use tokio::task::spawn_blocking;
 
@@ -14,7 +13,6 @@ use crate::node::Node;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Five minutes of samples.
 const HALF_PERIOD: usize = 60;
-const OVERLAYFS_MAGIC: i128 = 0x794c_7630;
 
 /// The free space at each sample of the last ten minutes.
 #[derive(Default)]
@@ -38,17 +36,6 @@ pub fn start(node: &Arc<Node>, config: &Config) {
     node.metrics().memory_oom_kills.set(host::oom_kills() as i64);
     tokio::spawn(sample_disk(node.clone(), "data", config.snap_dir()));
     tokio::spawn(sample_disk(node.clone(), "wal", config.wal_dir_path()));
-    let (node, target) = (node.clone(), config.backup_to.clone());
-    spawn_blocking(move || {
-        if let Some(directory) = Target::open(&target).ok().and_then(|target| target.directory()) {
-            node.metrics().backup_ephemeral.set(is_overlay(&directory).into());
-        }
-    });
-}
-
-fn is_overlay(path: &Path) -> bool {
-    let stat = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
-    stat.is_some_and(|stat| i128::from(stat.f_type) == OVERLAYFS_MAGIC)
 }
 
 async fn sample_disk(node: Arc<Node>, name: &'static str, path: PathBuf) {

@@ -13,7 +13,7 @@ mod entries;
 mod hold;
 mod snapshots;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -39,6 +39,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// A backup that lags by more than this is logged.
 const LATE_SECONDS: u64 = 60;
+const OVERLAYFS_MAGIC: i128 = 0x794c_7630;
 
 #[derive(Clone)]
 pub struct Settings {
@@ -84,6 +85,11 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
     for warning in settings.target.warnings().iter().chain(&history_warning) {
         log::warn("part of --backup-to has no effect", &[field("problem", warning)]);
     }
+    if let Some(directory) = settings.target.directory() {
+        let node = node.clone();
+        // A file system can hang.
+        tokio::task::spawn_blocking(move || node.metrics().backup_ephemeral.set(is_overlay(&directory).into()));
+    }
     let ((inputs, received), (done, flushed)) = (channel(), channel());
     let handle = Handle {
         target,
@@ -105,6 +111,11 @@ pub fn start(node: Arc<Node>, settings: Settings, hold: Arc<WalHold>) -> std::io
         let _ = done.send(());
     })?;
     Ok(Backup { node, handle, flushed })
+}
+
+fn is_overlay(path: &Path) -> bool {
+    let stat = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+    stat.is_some_and(|stat| i128::from(stat.f_type) == OVERLAYFS_MAGIC)
 }
 
 impl Backup {
