@@ -233,7 +233,10 @@ impl AutoDefrag {
         let Some(run) = &mut self.run else { return Step::Idle };
         run.freed_bytes += result.truncated;
         if !result.done {
-            run.backoff = POLL_INTERVAL;
+            // After each wait for a reader, some steps may only examine pages.
+            if result.moved > 0 || result.truncated > 0 {
+                run.backoff = POLL_INTERVAL;
+            }
             self.due_at = now;
             return Step::Idle;
         }
@@ -344,6 +347,28 @@ mod tests {
         assert_eq!(defrag.reconsider(now, trigger(true), 150 * MB), None);
         assert!(defrag.reconsider(now, trigger(false), 150 * MB).is_some());
         assert!(reclaims(&mut defrag, now + QUIET_AFTER, 99, false));
+    }
+
+    #[test]
+    fn only_progress_resets_the_backoff_for_a_reader() {
+        let (mut defrag, now) = after_cycles(&[100, 100]);
+        assert!(reclaims(&mut defrag, now, 100, true));
+        let held = backend::Reclaimed {
+            done: true,
+            held: true,
+            ..Default::default()
+        };
+        for (moved, intervals) in [(0, 1), (0, 2), (1, 1)] {
+            defrag.reclaimed(
+                now,
+                &backend::Reclaimed {
+                    moved,
+                    ..Default::default()
+                },
+            );
+            defrag.reclaimed(now, &held);
+            assert_eq!(defrag.due_at(), now + POLL_INTERVAL * intervals);
+        }
     }
 
     #[test]
