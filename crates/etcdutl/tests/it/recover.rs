@@ -377,7 +377,11 @@ fn directory_of_another_cluster_is_ignored() {
     let report = cluster.recover_from(vec![cluster.dir(0), other.dir(1)]).unwrap();
     assert_contains(
         &report,
-        &["belongs to another cluster, ignored", "most up to date: it reaches Raft index 4"],
+        &[
+            "belongs to another cluster, ignored",
+            "Warning: another cluster's directory is ignored",
+            "most up to date: it reaches Raft index 4",
+        ],
     );
     assert_eq!(cluster.recovered_keys(), 1);
 }
@@ -474,7 +478,7 @@ fn the_printed_commands_run_with_a_separate_wal_and_odd_names() {
     };
     assert_contains(
         &recover_with_options(&cluster, &data, &[], &options).unwrap(),
-        &["has no WAL", "--name"],
+        &["has no WAL", "only a database is used", "no WAL identifies the member", "--name"],
     );
 
     options.wal_dir = Some(data.clone());

@@ -12,6 +12,8 @@ use bytes::Bytes;
 use member::bootstrap::{Config, ExistingCluster};
 use member::cluster::{Member, MemberChange};
 use member::database::DatabaseFile;
+use member::handles::Handles;
+use member::maintenance::scrub::{Progress, Scrub};
 use member::propose::Body;
 use member::replicate::{EntryKind, Input};
 use member::snapshot::{Incoming, Outgoing, ReceiveError, write_part};
@@ -371,6 +373,39 @@ fn an_image_with_a_corrupt_list_of_buckets_is_rejected() {
         }
         assert!(rejected > 100, "{rejected}");
     }
+}
+
+/// A running member, in whose file an empty bucket has lost its name since it took the snapshot.
+fn with_corrupt_bucket_name(disk: &SimDisk, config: &Config) -> (Node, Outgoing) {
+    const NAME: &[u8] = b"members_removed";
+    let mut node = Node::start(&disk.dyn_disk(), config, 1).expect("starts");
+    let outgoing = take(&mut node);
+    let file = disk.read_file(&config.db_path()).expect("reads");
+    for at in (0..outgoing.image_size() as usize).filter(|at| file[*at..].starts_with(NAME)) {
+        // The last byte, so that the names stay in order.
+        disk.flip_bits(&config.db_path(), (at + NAME.len() - 1) as u64, 1);
+    }
+    (node, outgoing)
+}
+
+#[test]
+fn a_member_that_has_lost_an_empty_bucket_sends_no_snapshot() {
+    let (_node, outgoing) = with_corrupt_bucket_name(&SimDisk::new(), &config("m0", 1000));
+    let error = outgoing.verify().expect_err("is damaged").to_string();
+    assert!(error.contains("is missing"), "{error}");
+}
+
+#[test]
+fn the_scrubber_finds_the_loss_of_an_empty_bucket() {
+    let (disk, config) = (SimDisk::new(), config("m0", 1000));
+    let (node, _) = with_corrupt_bucket_name(&disk, &config);
+    let mut scrub = Scrub::new(&disk.dyn_disk(), &config.snap_dir(), &config.wal_dir());
+    let handles = Handles::of(&node.parts);
+    let end = std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != Progress::More);
+    assert!(
+        matches!(&end, Some(Progress::Damaged(found)) if found.detail.contains("bucket")),
+        "{end:?}"
+    );
 }
 
 /// An etcd leader neither verifies its database nor sends a digest.

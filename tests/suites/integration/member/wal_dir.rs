@@ -6,7 +6,7 @@ use api::pb::{etcdserverpb as pb, raftpb};
 use bytes::Bytes;
 use member::bootstrap::Config;
 use member::propose::Body;
-use member::snapshot::Outgoing;
+use member::snapshot::{Incoming, Outgoing};
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 
@@ -178,6 +178,28 @@ fn an_outdated_wal_is_refused_also_after_an_unfinished_disk_snapshot() {
         &Node::start(&disk.dyn_disk(), &inside, 2).expect("starts without the flag"),
         "new"
     ));
+}
+
+#[test]
+fn an_outdated_wal_is_refused_also_if_an_obsolete_segment_is_corrupt() {
+    let disk = SimDisk::new();
+    let (inside, outside) = (member("m1", None), member("m1", Some("/log")));
+    run(&disk, &inside, "old");
+    copy_wal(&disk, &inside, &outside);
+    let mut node = Node::start(&disk.dyn_disk(), &inside, 1).expect("starts");
+    node.parts.wal.start_segment().expect("a second segment");
+    put(&mut node, "new");
+    node.commit().expect("commits");
+    let snapshot = Outgoing::take(&node.parts.backend).expect("a snapshot").snapshot().clone();
+    wal::snap::save(&disk.dyn_disk(), &inside.snap_dir(), &snapshot).expect("its file");
+    node.parts.wal.save_snapshot(&Incoming::new(snapshot).record()).expect("its record");
+    node.stop().expect("stops");
+
+    let obsolete = wal::segments(&disk.dyn_disk(), &inside.wal_dir()).expect("a WAL")[0];
+    disk.install_file(&inside.wal_dir().join(obsolete.to_string()), &[0xff; 100])
+        .expect("corrupts");
+    let text = refusal(&disk.dyn_disk(), &outside);
+    assert!(text.contains("undo a restore"), "{text}");
 }
 
 #[test]
