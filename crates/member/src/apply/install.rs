@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use api::RaftIndex;
-use backend::schema;
 use mvcc::LeaseSink;
 use world::recovery::{RecoveryPath, mark};
 
@@ -68,14 +67,12 @@ impl Applier {
         let (received, _) = parts.file.open_received()?;
         opened();
         world::fail::point("applyAfterOpenSnapshot");
-        let state = incoming.validate(&received, &path)?;
-        let alarms = schema::read_alarms(&received.view())?;
-        let auth = schema::read_auth(&received.view())?;
+        let decoded = incoming.decode(&received, &path)?;
         // Before the keys, so that a watcher whose permission was revoked meanwhile does not see their changes.
-        parts.auth.replace(auth);
+        parts.auth.replace(decoded.auth);
         parts.writer.store().watch_hub().wake_streams();
         parts.leases.clear();
-        for lease in schema::read_leases(&received.view())? {
+        for lease in decoded.leases {
             parts.leases.restore(lease);
         }
         let leases = &mut parts.leases;
@@ -84,8 +81,8 @@ impl Applier {
             .restore(received.clone(), &mut |lease, key| leases.attach(lease, &key))?;
         parts.backend.replace(&received);
         world::interleave::point();
-        parts.alarms.replace(&alarms);
-        parts.cluster.update(|current| *current = state);
+        parts.alarms.replace(&decoded.alarms);
+        parts.cluster.update(|current| *current = decoded.state);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@
 
 use std::path::{Path, PathBuf};
 
-use api::pb::{raftpb, walpb};
+use api::pb::{etcdserverpb, leasepb, raftpb, walpb};
 use api::{RaftIndex, Term};
 use backend::{Backend, BackendError, Digest, schema};
 use wal::snap::{self, Saved};
@@ -60,6 +60,14 @@ impl From<UnsupportedDatabase> for ReceiveError {
             UnsupportedDatabase::Refused(text) => ReceiveError::Unfit(text),
         }
     }
+}
+
+/// The state of a received database, except for its keys.
+pub(crate) struct Decoded {
+    pub state: cluster::State,
+    pub alarms: Vec<etcdserverpb::AlarmMember>,
+    pub auth: schema::StoredAuth,
+    pub leases: Vec<leasepb::Lease>,
 }
 
 /// A received snapshot, whose database image is stored in the `snap` directory.
@@ -129,18 +137,12 @@ impl Incoming {
                 BackendError::Damaged("the received copy differs from the one that was sent".to_owned()).into(),
             );
         }
-        self.validate(&received, path)?;
-        // The install decodes these only after it has replaced the database, when an error is fatal.
-        let view = received.view();
-        schema::read_alarms(&view)?;
-        schema::read_auth(&view)?;
-        schema::read_leases(&view)?;
-        Ok(())
+        // The install decodes it only after it has replaced the database, when an error is fatal.
+        self.decode(&received, path).map(drop)
     }
 
-    /// Checks that the database has reached this snapshot's index, and that this version supports it. Returns its
-    /// membership.
-    pub(crate) fn validate(&self, received: &Backend, path: &Path) -> Result<cluster::State, ReceiveError> {
+    /// Checks that the database has reached this snapshot's index, and that this version supports it.
+    pub(crate) fn decode(&self, received: &Backend, path: &Path) -> Result<Decoded, ReceiveError> {
         let (index, held) = (self.index().0, received.consistent_index().0);
         if held < index {
             return Err(ReceiveError::Behind { index, held });
@@ -148,7 +150,12 @@ impl Incoming {
         let view = received.view();
         let state = cluster::load(&view)?;
         database::check(&view, &state, path)?;
-        Ok(state)
+        Ok(Decoded {
+            state,
+            alarms: schema::read_alarms(&view)?,
+            auth: schema::read_auth(&view)?,
+            leases: schema::read_leases(&view)?,
+        })
     }
 
     /// The snapshot's WAL record.
