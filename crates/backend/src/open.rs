@@ -64,7 +64,7 @@ pub(crate) fn open(disk: &world::DynDisk, path: &Path, options: Options) -> Resu
     if !options.read_only {
         create_buckets(&db)?;
     } else if options.verify {
-        missing_buckets(&db.begin_read())?;
+        check_bucket_flags(&db.begin_read())?;
     }
     let base = db.begin_read();
     let newest = newest_revision(&base);
@@ -87,14 +87,22 @@ pub(crate) fn require_buckets(base: &bolt::ReadTx) -> Result<(), BackendError> {
     }
 }
 
-/// The buckets that a member must create. It fails if a value has taken the name of one: bbolt stores no value at the
-/// top level, so that is a bucket with a corrupt flag.
-fn missing_buckets(base: &bolt::ReadTx) -> Result<Vec<Bucket>, BackendError> {
-    let mut missing = Vec::new();
+/// Fails if a value has taken the name of a bucket. bbolt stores no value at the top level, so that is a bucket with a
+/// corrupt flag.
+fn check_bucket_flags(base: &bolt::ReadTx) -> Result<(), BackendError> {
     for bucket in Bucket::ALL {
         if base.root().get(bucket.name())?.is_some() {
             return Err(BackendError::MissingBucket(bucket.title()));
         }
+    }
+    Ok(())
+}
+
+/// The buckets that a member must create.
+fn missing_buckets(base: &bolt::ReadTx) -> Result<Vec<Bucket>, BackendError> {
+    check_bucket_flags(base)?;
+    let mut missing = Vec::new();
+    for bucket in Bucket::ALL {
         if base.bucket(bucket.name())?.is_none() {
             missing.push(bucket);
         }
