@@ -225,7 +225,10 @@ impl Writer {
         let mut readers: Vec<u64> = self.history.iter().map(|version| version.meta.txid).collect();
         // New readers see at least `latest`, which references none of the pages freed so far.
         readers.retain(|reader| *reader < latest);
-        debug_assert!(readers.is_sorted());
+        assert!(
+            readers.is_sorted(),
+            "the search for pages that readers can reach needs their commits in order"
+        );
         self.freelist.release(latest, readers);
     }
 }

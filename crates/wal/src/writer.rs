@@ -295,6 +295,7 @@ impl Wal {
     }
 
     fn poison_on_error(&mut self, step: impl FnOnce(&mut Wal) -> Result<(), WalError>) -> Result<(), WalError> {
+        assert!(!self.poisoned, "a failed write or sync is never retried");
         let result = step(self);
         self.poisoned |= result.is_err();
         result

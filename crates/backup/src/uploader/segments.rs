@@ -219,6 +219,11 @@ impl Uploader {
         max_bytes: usize,
     ) -> Result<(Upload, Request), LogError> {
         let entries = log.read(from.index + 1, last, max_bytes)?;
+        // The running hash counts the indexes itself, so only a restore would notice a gap.
+        assert!(
+            entries.iter().zip(from.index + 1..).all(|(entry, index)| entry.index() == index),
+            "a segment's entries are consecutive"
+        );
         let entry_bytes = entries.iter().map(prost::Message::encoded_len).sum();
         let marks = self.timeline.marks(from.index, from.index + entries.len() as u64);
         let clock = self.histories[&history].clock(self.now);

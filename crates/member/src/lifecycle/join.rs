@@ -242,6 +242,10 @@ impl Lifecycle {
                 self.form(*join)
             }
             (Stage::CheckBackup, Event::Done(Ok(()))) => {
+                assert!(
+                    join.listed().keys().all(|other| *other > self.config.name),
+                    "only the founder draws the formation"
+                );
                 // 0 would give the IDs that etcd derives, and so those of an earlier cluster.
                 join.config.formation = self.settings.random.max(1);
                 self.settings.random = self.settings.random.wrapping_add(1);
@@ -405,6 +409,7 @@ impl Lifecycle {
     }
 
     fn admitted(&mut self, join: Box<Join>, cluster: ExistingCluster) -> Action {
+        assert_eq!(join.accepted, Some(cluster.cluster_id), "only the intended cluster is joined");
         self.note(
             Level::Info,
             "joining the running cluster",

@@ -264,6 +264,11 @@ impl Lifecycle {
                 self.proceed(repair, Stage::Stop, Action::Stop(End::Restart))
             }
             (Stage::Verify | Stage::Stop, Event::Done(Ok(()))) => {
+                assert_ne!(repair.found.evidence, Evidence::Hash, "a hash never triggers a repair");
+                assert!(
+                    repair.download.as_ref().is_some_and(|copy| copy.offset == copy.size),
+                    "only a complete copy is installed"
+                );
                 self.enter(Phase::Repairing);
                 let action = Action::Store(Task::InstallCopy {
                     found: repair.found.clone(),

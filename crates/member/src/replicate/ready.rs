@@ -45,6 +45,10 @@ impl Replicator {
         }
         let mut vote_requests = Vec::new();
         for mut message in ready.messages {
+            assert!(
+                !matches!(message.r#type(), MessageType::MsgAppResp | MessageType::MsgVoteResp),
+                "an acknowledgement or a vote waits for the WAL's sync"
+            );
             self.announce_fences(&mut message);
             self.early.declare_support(&mut message, self.member.0);
             match message.to.unwrap_or(0) {

@@ -157,6 +157,7 @@ impl Replicator {
     }
 
     pub(super) fn read_index_response(&self, request: Message) -> Message {
+        assert!(self.is_confirmed_by(&request), "a quorum confirms the leader for each read index");
         let hard_state = self.node.basic_status().hard_state;
         Message {
             r#type: Some(MessageType::MsgReadIndexResp as i32),

@@ -285,6 +285,10 @@ impl CommitThread {
 
     fn snapshot(&mut self, snapshot: &DiskSnapshot) {
         self.commit();
+        assert!(
+            self.node.backend().committed_index() >= snapshot.index(),
+            "the database is committed before its disk snapshot"
+        );
         let mut times = SnapshotTimes::begin(self.node.metrics(), &self.settings.snap_dir);
         let write = || snapshot.write_file(&self.settings.disk, &self.settings.snap_dir, &mut |done| times.done(done));
         if let Err(error) = self.node.write_database(0, write) {
