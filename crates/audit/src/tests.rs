@@ -127,6 +127,31 @@ fn a_long_record_takes_several_short_lines_and_names_nested_comparisons() {
 }
 
 #[test]
+fn the_expiry_of_a_lease_with_many_keys_names_each_in_short_lines() {
+    let keys: Vec<String> = (0..1000).map(|n| format!("{n:0100}")).collect();
+    let header = pb::RequestHeader {
+        id: 1,
+        ..Default::default()
+    };
+    let revoke = pb::LeaseRevokeRequest { id: 7 }.encode_to_vec();
+    let lines = records(|audit| {
+        audit.track_expiry(1);
+        audit.applied(&Applied {
+            id: 1,
+            revision: Some(2),
+            revoked_keys: &Vec::from_iter(keys.iter().cloned().map(Bytes::from)),
+            data: &member::propose::wrap(&header, Body::LeaseRevoke, &revoke),
+            body: Some(Body::LeaseRevoke),
+            result: &Ok(Response::Done),
+            work: mvcc::Work::default(),
+        });
+    });
+    assert!(lines.iter().all(|line| line.to_string().len() < 16 << 10));
+    let ops = lines.iter().flat_map(|line| line["ops"].as_array().unwrap());
+    assert_eq!(Vec::from_iter(ops.map(|op| op["key"].as_str().unwrap())), keys);
+}
+
+#[test]
 fn auth_failures_are_denials_and_show_no_password() {
     let login = pb::AuthenticateRequest {
         name: "bob:planted".into(),

@@ -200,4 +200,18 @@ mod tests {
         }
         assert!(Recipients::parse(&[]).unwrap().is_empty());
     }
+
+    #[test]
+    fn the_identity_is_read_only_once_because_it_may_be_a_pipe() {
+        let temp = tempfile::tempdir().unwrap();
+        let (key, identity) = (temp.path().join("key.txt"), age::pq::Identity::generate());
+        std::fs::write(&key, age::secrecy::ExposeSecret::expose_secret(&identity.to_string())).unwrap();
+        let url = crate::target::with_identity(&format!("file://{}", temp.path().display()), key.to_str().unwrap());
+        let recipients = Recipients::parse(&[identity.to_public().to_string()]).unwrap();
+        let target = Target::open(&url).unwrap().sealed_for(recipients);
+        target.put("a/segment", b"secret").unwrap();
+        assert!(target.read("a/segment").is_ok());
+        std::fs::remove_file(key).unwrap();
+        assert!(target.with_history(None).read("a/segment").is_ok());
+    }
 }

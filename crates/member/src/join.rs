@@ -338,4 +338,17 @@ mod tests {
         assert!(admissions.next(&applicant, &members, 1, HOUR / 2).is_err());
         assert!(admissions.next(&applicant, &members, 1, HOUR).is_ok());
     }
+
+    #[test]
+    fn an_applicant_is_told_which_learner_is_in_its_way() {
+        let learner = Member {
+            is_learner: true,
+            ..member(3, "gone", true)
+        };
+        let members = [member(1, "a", true), member(2, "b", true), learner.clone()];
+        let refusal = Admissions::default()
+            .next(&member(0, "a", false), &members, 1, Duration::ZERO)
+            .unwrap_err();
+        assert!(refusal.contains(&learner.describe()), "{refusal}");
+    }
 }

@@ -29,6 +29,8 @@ class Request:
     key: str
     # The SHA-256 of the body.
     digest: bytes
+    # Its target is an absolute URL, as only a proxy gets it.
+    is_proxied: bool
     status: int = 0
 
     @property
@@ -101,7 +103,7 @@ class Bucket:
         path = unquote(url.path).removeprefix("/")
         bucket, _, key = (NAME, "", path) if headers["host"].startswith(f"{NAME}.") else path.partition("/")
         query = dict(parse_qsl(url.query, keep_blank_values=True))
-        request = Request(method, url.path, query, headers, key, hashlib.sha256(body).digest())
+        request = Request(method, url.path, query, headers, key, hashlib.sha256(body).digest(), bool(url.netloc))
         self.requests.append(request)
         response = self.intercept(request) or self.reject(request, bucket)
         if not response:
@@ -115,6 +117,8 @@ class Bucket:
             return error(404, "NoSuchBucket")
         if self.scheme == "s3" and not request.has_valid_signature():
             return error(403, "SignatureDoesNotMatch")
+        if request.method in ("PUT", "POST") and request.headers["content-length"] is None:
+            return error(411, "MissingContentLength")
         if not request.headers["authorization"]:
             return error(401, "AuthenticationRequired")
         if request.headers["x-amz-checksum-sha256"] not in (None, base64.b64encode(request.digest).decode()):
@@ -172,19 +176,19 @@ class Bucket:
             names = {prefix + "".join(name[len(prefix) :].partition("/")[:2]) for name in names}
         after = query.get("continuation-token") or query.get("marker") or query.get("start-after", "")
         names = sorted(name for name in names if name > after)
-        page = "".join(map(self.entry, names[:PAGE_SIZE]))
+        page = "".join(self.entry(name, "delimiter" in query and name != prefix and name.endswith("/")) for name in names[:PAGE_SIZE])
         token = names[PAGE_SIZE - 1] if len(names) > PAGE_SIZE else None
         if self.scheme == "az":
             return xml("EnumerationResults", f"{elements(Prefix=prefix)}<Blobs>{page}</Blobs>{elements(NextMarker=token or '')}")
         return xml("ListBucketResult", page + (elements(IsTruncated="true", NextContinuationToken=token) if token else ""))
 
-    def entry(self, name):
+    def entry(self, name, is_directory):
         size = len(self.objects.get(name, b""))
         if self.scheme != "az":
-            if name.endswith("/"):
+            if is_directory:
                 return f"<CommonPrefixes>{elements(Prefix=name)}</CommonPrefixes>"
             return f"<Contents>{elements(Key=name, Size=size, LastModified='2026-01-01T00:00:00Z')}</Contents>"
-        if name.endswith("/"):
+        if is_directory:
             return f"<BlobPrefix>{elements(Name=name)}</BlobPrefix>"
         properties = elements(**{"Last-Modified": MODIFIED, "Content-Length": size, "Content-Type": "application/octet-stream"})
         return f"<Blob>{elements(Name=name)}<Properties>{properties}</Properties></Blob>"

@@ -222,3 +222,55 @@ async fn error_response(response: Response<Incoming>, secrets: &[String]) -> Res
     let summary: String = summary.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect();
     Ok(Response::from_parts(head, summary.into()))
 }
+
+#[cfg(test)]
+mod tests {
+    use object_store::client::HttpRequestBody;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    /// Sends a request over a connection in memory, whose other end `serve` gets once the request has arrived.
+    async fn exchange<F>(method: Method, serve: fn(DuplexStream) -> F) -> Result<HttpResponse, HttpError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let dial = move || async move {
+            let (client, mut server) = tokio::io::duplex(4096);
+            tokio::spawn(async move {
+                server.read_u8().await.unwrap();
+                serve(server).await;
+            });
+            Ok(client)
+        };
+        let transport = Transport::new(String::new(), None).unwrap();
+        let (origin, route) = ((false, "store.invalid".to_owned(), 80), (Pool::new(1, dial), None));
+        transport.routes.lock().unwrap().insert(origin, Arc::new(route));
+        let request = Request::builder().method(method).uri("http://store.invalid/object");
+        transport.call(request.body(HttpRequestBody::empty()).unwrap()).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_upload_on_a_silent_connection_is_retried_within_seconds() {
+        let stay_silent = |server| async move {
+            let _open = server;
+            std::future::pending().await
+        };
+        let result = timeout(Duration::from_secs(10), exchange(Method::PUT, stay_silent)).await;
+        let error = result.expect("the upload times out first").unwrap_err();
+        assert_eq!(error.kind(), HttpErrorKind::Request, "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_that_makes_progress_has_no_time_limit() {
+        let trickle = |mut server: DuplexStream| async move {
+            server.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").await.unwrap();
+            for _ in 0..100 {
+                tokio::time::sleep(SILENCE_TIMEOUT / 2).await;
+                server.write_all(b"x").await.unwrap();
+            }
+        };
+        let response = exchange(Method::GET, trickle).await.unwrap();
+        assert_eq!(response.into_body().bytes().await.unwrap().len(), 100);
+    }
+}

@@ -380,6 +380,7 @@ impl Uploader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Target;
     use crate::state::State;
     use crate::uploader::testing::Member;
 
@@ -426,5 +427,34 @@ mod tests {
             (0..10).for_each(|_| member.step());
             assert_eq!(member.uploader.current == first, is_continued);
         }
+    }
+
+    #[test]
+    fn a_slow_target_gives_the_first_member_more_time_to_begin_a_history() {
+        let mut member = Member::new();
+        let first = member.uploader.current.unwrap();
+        let (path, aside) = (
+            member.directory.path().join(first.to_string()),
+            member.directory.path().join("aside"),
+        );
+        std::fs::rename(&path, &aside).unwrap();
+        (member.saved, member.rank, member.latency) = (State::default(), 1, Duration::from_secs(3));
+        member.restart(Duration::ZERO);
+        // The member of rank 0 needs more than two requests before its history shows.
+        member.run(7);
+        std::fs::rename(&aside, &path).unwrap();
+        member.run(30);
+        assert_eq!((member.uploader.current, member.histories().len()), (Some(first), 1));
+    }
+
+    #[test]
+    fn a_target_url_that_names_another_history_leads_to_only_one_new_history() {
+        let mut member = Member::new();
+        let url = format!("{}/{}", member.target, member.uploader.current.unwrap());
+        (member.target, member.uploader.settings.meta.cluster) = (Target::open(&url).unwrap(), 2);
+        member.restart(Duration::ZERO);
+        (0..3).for_each(|_| member.write_and_run(5));
+        let restorable: Vec<_> = member.histories().iter().map(History::restorable).collect();
+        assert_eq!(restorable, [Some(1), Some(4)]);
     }
 }

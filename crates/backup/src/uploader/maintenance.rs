@@ -282,6 +282,8 @@ fn deletion_order(parent: &Tracked) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::History;
+    use crate::seal::Recipients;
+    use crate::target::ENCRYPTED;
     use crate::uploader::testing::Member;
 
     #[test]
@@ -301,5 +303,47 @@ mod tests {
         (0..1000).for_each(|_| member.step());
         assert_eq!(member.uploader.maintenance.abandoned, [3].into());
         assert_eq!(history(&member).snapshots.last().unwrap().index, 4);
+    }
+
+    #[test]
+    fn an_emptied_segment_is_uploaded_again_and_deleted_after_the_retention() {
+        let mut member = Member::new();
+        let settings = &mut member.uploader.settings;
+        (settings.interval, settings.keep) = (Duration::from_secs(10), Duration::from_secs(30));
+        (0..3).for_each(|_| member.write_and_run(1));
+        let history = member.histories().remove(0);
+        let emptied = history.segments.iter().find(|segment| segment.first == 3).unwrap();
+        let path = member.directory.path().join(format!("{}/{}", history.name, emptied.file));
+        std::fs::write(&path, "").unwrap();
+        member.run(25);
+        let copies = member
+            .histories()
+            .remove(0)
+            .segments
+            .into_iter()
+            .filter(|segment| segment.first == 3);
+        assert_eq!(copies.count(), 2);
+
+        member.applied += COMPARED_ENTRIES;
+        member.run(60);
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn new_recipients_begin_a_history_and_the_previous_one_expires() {
+        let mut member = Member::new();
+        let recipients = Recipients::parse(&[age::pq::Identity::generate().to_public().to_string()]).unwrap();
+        let settings = &mut member.uploader.settings;
+        (settings.meta.recipients, settings.keep) = (recipients.id(), Duration::from_secs(30));
+        member.target = member.target.clone().sealed_for(recipients);
+        member.restart(Duration::ZERO);
+        member.write_and_run(10);
+        let histories = member.histories();
+        let restorable: Vec<_> = histories.iter().map(History::restorable).collect();
+        assert_eq!(restorable, [Some(1), Some(2)]);
+        assert!(histories[1].snapshots[0].file.ends_with(ENCRYPTED));
+
+        member.run(180);
+        assert_eq!(member.histories(), histories[1..]);
     }
 }

@@ -146,3 +146,40 @@ impl Uploader {
         schedule.error = Some(error);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::uploader::testing::Member;
+
+    fn with_snapshots_every_ten_seconds() -> Member {
+        let mut member = Member::new();
+        member.uploader.settings.interval = Duration::from_secs(10);
+        member
+    }
+
+    fn snapshot_indexes(member: &Member) -> Vec<u64> {
+        member.histories()[0].snapshots.iter().map(|snapshot| snapshot.index).collect()
+    }
+
+    #[test]
+    fn an_idle_cluster_takes_no_further_snapshot() {
+        let mut member = with_snapshots_every_ten_seconds();
+        member.run(60);
+        assert_eq!(snapshot_indexes(&member), [1]);
+        member.write_and_run(1);
+        assert_eq!(snapshot_indexes(&member), [1, 2]);
+    }
+
+    #[test]
+    fn a_clock_that_leaps_ahead_and_back_neither_expires_nor_stops_snapshots() {
+        const MONTH_MILLIS: u64 = 30 * 86_400_000;
+        let mut member = with_snapshots_every_ten_seconds();
+        member.write_and_run(15);
+        member.started += MONTH_MILLIS;
+        member.write_and_run(15);
+        member.started -= MONTH_MILLIS;
+        member.write_and_run(15);
+        assert_eq!(snapshot_indexes(&member), [1, 2, 3, 4]);
+    }
+}

@@ -149,4 +149,18 @@ mod tests {
             assert_eq!(member.uploader.status().restorable.unwrap().revision, revision);
         }
     }
+
+    #[test]
+    fn segments_without_a_snapshot_leave_the_backup_behind() {
+        let mut member = Member::new();
+        // Another cluster begins a history of its own.
+        (member.uploader.settings.meta.cluster, member.rejects_snapshots) = (2, true);
+        member.restart(Duration::ZERO);
+        member.write_and_run(60);
+        assert_eq!(member.histories()[1].tip(), member.applied);
+        assert_eq!(behind(&member) / 60, 1);
+        member.rejects_snapshots = false;
+        member.run(60);
+        assert_eq!(behind(&member), 0);
+    }
 }

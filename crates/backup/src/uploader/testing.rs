@@ -48,7 +48,10 @@ pub struct Member {
     pub rank: u32,
     pub upload: Option<TargetRequest>,
     /// When the process started, in milliseconds since 1970.
-    started: u64,
+    pub started: u64,
+    /// How long each request takes, except for the upload of a segment.
+    pub latency: Duration,
+    pub rejects_snapshots: bool,
     pub saved: State,
     pub directory: tempfile::TempDir,
 }
@@ -74,6 +77,8 @@ impl Member {
             rank: 0,
             upload: None,
             started: 1_800_000_000_000,
+            latency: Duration::ZERO,
+            rejects_snapshots: false,
             saved: State::default(),
             directory,
         };
@@ -99,14 +104,39 @@ impl Member {
                 Effect::Start(Lane::Segments, Request::Target(put @ TargetRequest::Put { .. })) => {
                     self.upload = Some(put);
                 }
+                Effect::Start(lane, Request::UploadPinned { .. }) if self.rejects_snapshots => {
+                    self.uploader.finish(self.now, lane, Err("no space".to_owned()));
+                }
                 Effect::Start(lane, request) => {
                     let response = self.execute(&request);
+                    self.now += self.latency;
                     self.uploader.finish(self.now, lane, Ok(response));
                 }
                 Effect::Save(state) => self.saved = state,
                 Effect::Log(_) => {}
             }
         }
+    }
+
+    /// Steps for this long, and finishes each upload at once.
+    pub fn run(&mut self, seconds: u64) {
+        let end = self.now + Duration::from_secs(seconds);
+        while self.now < end {
+            self.step();
+            if self.upload.is_some() {
+                self.finish();
+            }
+        }
+    }
+
+    /// Applies one more entry, and runs.
+    pub fn write_and_run(&mut self, seconds: u64) {
+        self.applied += 1;
+        self.run(seconds);
+    }
+
+    pub fn histories(&self) -> Vec<History> {
+        History::list_all(&self.target.with_history(None)).unwrap()
     }
 
     fn position(&self) -> Position {

@@ -1,16 +1,19 @@
 //! Backups of format 1, as commit 95facb95 wrote them: they must stay readable.
 
 use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 use api::pb::raftpb::Entry;
-use backup::Moment;
+use backup::marks::Mark;
 use backup::object::Point;
 use backup::segment::Segment;
-use backup::target::with_identity;
+use backup::target::{Item, Store, Upload, with_identity};
+use backup::{History, Moment, Target};
 use etcdutl::backup::{Changes, changes, export, list, verify};
 use etcdutl::print::Format;
-use etcdutl::restore::{Restore, Until, restore};
+use etcdutl::restore::{Restore, Until, restore, restore_backup};
 use etcdutl::{hashkv::hashkv, log};
 use flate2::read::GzDecoder;
 use serde_json::Value;
@@ -155,4 +158,78 @@ fn segments_of_two_clusters_neither_verify_nor_restore() {
     assert!(failure.text.contains("two clusters wrote to it, from index 18"), "{failure:?}");
     let failure = restore(&disk(), &fixture.restore_request("new", Until::Newest), log::nowhere).unwrap_err();
     assert!(failure.text.contains("another cluster wrote it"), "{failure:?}");
+}
+
+#[test]
+fn a_truncated_encrypted_snapshot_is_passed_over_for_the_previous_one() {
+    let fixture = Fixture::unpack("encrypted");
+    let history = History::list_all(&Target::open(&fixture.url).unwrap()).unwrap().remove(0);
+    let newest = format!("target/{}/{}", history.name, history.snapshots[1].file);
+    let file = File::options().write(true).open(fixture.dir.path().join(newest)).unwrap();
+    // Within the payload, and within the header.
+    for len in [10_000, 50] {
+        file.set_len(len).unwrap();
+        restore(&disk(), &fixture.restore_request(&len.to_string(), Until::Newest), log::nowhere).unwrap();
+        fixture.assert_holds(&format!("{len}/member/snap/db"), "end");
+    }
+}
+
+/// A target in which a member replaces one segment with a merged one, just before that segment is read.
+struct MergingStore {
+    target: Target,
+    replaced: String,
+    merged: (String, Vec<u8>),
+}
+
+impl Store for MergingStore {
+    fn folders(&self) -> io::Result<Vec<String>> {
+        self.target.store().folders()
+    }
+
+    fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Item>> {
+        self.target.store().list(folder, after)
+    }
+
+    fn read(&self, path: &str) -> io::Result<Box<dyn Read + Send>> {
+        if path == self.replaced {
+            self.target.put(&self.merged.0, &self.merged.1)?;
+            self.target.remove(path)?;
+        }
+        self.target.store().read(path)
+    }
+
+    fn write(&self, path: &str, _: u64) -> io::Result<Box<dyn Upload>> {
+        panic!("a restore writes {path}")
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        panic!("a restore removes {path}")
+    }
+}
+
+#[test]
+fn a_restore_finds_a_segment_that_was_merged_after_its_listing() {
+    let fixture = Fixture::unpack("plain");
+    let target = Target::open(&fixture.url).unwrap();
+    let history = History::list_all(&target).unwrap().remove(0);
+    let tip = history.tip();
+    let segment_until = |last: u64| {
+        let entry = |index| Entry {
+            term: Some(9),
+            index: Some(index),
+            ..Entry::default()
+        };
+        let segment = Segment {
+            marks: vec![Mark::of_format_1(1_800_000_000_000, last)],
+            entries: (tip + 1..=last).map(entry).collect(),
+        };
+        let (file, _, bytes) = segment.encode(Point { index: tip, hash: 0 }, 0);
+        (format!("{}/{file}", history.name), bytes)
+    };
+    let ((replaced, bytes), merged) = (segment_until(tip + 1), segment_until(tip + 2));
+    target.put(&replaced, &bytes).unwrap();
+    let target = Target::on(Arc::new(MergingStore { target, replaced, merged }), &fixture.url);
+    let request = fixture.restore_request("new", Until::Newest);
+    let (_, reached) = restore_backup(&disk(), &request, &target, None, log::nowhere).unwrap();
+    assert_eq!(reached.index, tip + 1);
 }

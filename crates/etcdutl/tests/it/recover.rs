@@ -323,6 +323,30 @@ fn a_corrupt_wal_is_replayed_up_to_the_damage() {
 }
 
 #[test]
+fn the_only_member_is_recovered_with_foreign_bytes_after_its_last_record() {
+    let cluster = Cluster::new(1, "a");
+    cluster.put(0, 4);
+    let segment = cluster.wal_segment(0);
+    let mut bytes = fs::read(&segment).unwrap();
+    let end = bytes[..4096].iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    bytes.truncate(end.next_multiple_of(8));
+    bytes.extend(b"stale block of another file ".repeat(40));
+    bytes.resize(8192, 0);
+    fs::write(&segment, bytes).unwrap();
+    cluster.recover(&[0]).unwrap();
+    assert_eq!(cluster.recovered_keys(), 4);
+}
+
+/// A file backup of a running member can read the WAL before the database.
+#[test]
+fn the_only_member_is_recovered_from_a_database_that_is_ahead_of_its_wal() {
+    let cluster = Cluster::new(1, "a");
+    cluster.put(0, 2);
+    cluster.change_database(0, |batch| batch.set_consistent_index(api::RaftIndex(100), api::Term(2)));
+    assert_contains(&cluster.recover(&[0]).unwrap(), &["it reaches Raft index 100"]);
+}
+
+#[test]
 fn two_corrupt_wals_fill_each_others_holes() {
     let cluster = Cluster::new(3, "a");
     for (member, key) in [(0, b"new 1"), (1, b"new 4")] {

@@ -131,3 +131,51 @@ fn a_short_remainder_waits_for_the_writes_during_an_upload() {
     member.finish();
     assert_eq!(member.await_upload(), (12, 14));
 }
+
+/// A member of rank 1 that has applied 31 entries, of which the target has the first.
+fn standby_with_backlog() -> Member {
+    let mut member = Member::new();
+    (member.applied, member.rank, member.uploader.segments.is_active) = (31, 1, false);
+    member.step();
+    member
+}
+
+#[test]
+fn a_member_that_stops_uploads_its_last_entries_out_of_turn() {
+    let mut member = standby_with_backlog();
+    member.uploader.stop();
+    assert!(!member.uploader.is_flushed());
+    member.run(1);
+    assert_eq!((member.verify(), member.uploader.is_flushed()), (31, true));
+}
+
+#[test]
+fn a_large_segment_of_another_member_delays_the_takeover() {
+    let mut member = standby_with_backlog();
+    let history = member.uploader.current.unwrap();
+    let end = member.uploader.histories[&history].end.unwrap();
+    let (upload, _) = member.uploader.build(&mut member.wal, history, end).unwrap();
+    // Members read only its name and its size, which takes 8 s at the minimum rate.
+    let of_another_member = std::fs::File::create(member.directory.path().join(format!("{history}/{}", upload.file)));
+    of_another_member.unwrap().set_len(8 * MIN_UPLOAD_RATE).unwrap();
+    member.run(8);
+    assert_eq!(member.histories()[0].tip(), 11);
+    assert_eq!(member.await_upload(), (12, 21));
+}
+
+/// A bucket with versioning keeps every upload.
+#[test]
+fn steady_writes_are_uploaded_once_and_merged_once() {
+    let mut member = Member::new();
+    member.uploader.settings.timing.merge = Duration::from_secs(5);
+    (0..12).for_each(|_| member.write_and_run(1));
+    member.run(10);
+    let segments = member.histories().remove(0).segments;
+    let copies = |index| {
+        segments
+            .iter()
+            .filter(|segment| (segment.first..=segment.last).contains(&index))
+            .count()
+    };
+    assert_eq!((1..=member.applied).map(copies).max(), Some(2));
+}
