@@ -171,6 +171,18 @@ mod tests {
         }
     }
 
+    /// kubeadm writes these up to Kubernetes 1.33.
+    #[test]
+    fn the_flags_of_older_kubeadm_apply() {
+        let flags = [
+            "--experimental-initial-corrupt-check=true",
+            "--experimental-watch-progress-notify-interval=5s",
+        ];
+        let config = load(&flags, &[]).unwrap();
+        assert!(config.feature_gates.is_on("InitialCorruptCheck"));
+        assert_eq!(config.watch_progress_notify_interval.to_string(), "5s");
+    }
+
     #[test]
     fn the_version_limit_applies_beside_a_configuration_file() {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -324,3 +324,41 @@ pub fn check_tls_versions(min: &str, max: &str, cipher_suites: &[String]) -> Res
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_level_ignores_case() {
+        for level in ["warn", "Warn", "WARN"] {
+            let mut config = Config::new();
+            config.log_level = level.to_owned();
+            let logger = logger(&config).expect(level);
+            assert!(logger.is_on(Level::Warn) && !logger.is_on(Level::Info), "{level}");
+        }
+    }
+
+    /// A unit file passes an empty value if its variable is not set.
+    #[test]
+    fn the_log_format_may_be_empty() {
+        let mut config = Config::new();
+        config.log_format = String::new();
+        assert_eq!(logger(&config).err(), None);
+    }
+
+    #[test]
+    fn log_rotation_allows_standard_streams_but_no_second_file() {
+        for (outputs, is_valid) in [
+            ("a.log", true),
+            ("a.log,stderr", true),
+            ("a.log,stderr,stdout", true),
+            ("a.log,b.log", false),
+            ("stderr", false),
+        ] {
+            let mut config = Config::new();
+            config.log_outputs = outputs.split(',').map(str::to_owned).collect();
+            assert_eq!(rotation(&config).is_ok(), is_valid, "{outputs}");
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Listeners: Unix sockets, separate HTTP ports, TLS and plaintext on one port, half-closed connections and connection
 //! limits.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use api::pb::etcdserverpb as pb;
@@ -119,6 +119,24 @@ fn half_closed_connections_get_a_response() {
     let waiting = send_and_half_close(&member.endpoint, &post("lock/lock", &lock(8)));
     assert!(waiting.starts_with("HTTP/1.1 499 ") && waiting.contains(canceled), "{waiting}");
     assert!(member.terminate().success());
+}
+
+#[test]
+fn a_shutdown_ends_a_gateway_watch_with_an_error_line_and_a_complete_body() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = MemberSpec::new(dir.path()).start();
+    let body = r#"{"create_request":{"key":"aw=="}}"#;
+    let length = body.len();
+    let request = format!("POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}");
+    let mut client = TcpStream::connect(&member.endpoint).expect("a connection");
+    client.write_all(request.as_bytes()).expect("a request");
+    let mut lines = BufReader::new(client).lines().map(|line| line.expect("a line"));
+    assert!(lines.any(|line| line.contains(r#""created":true"#)));
+    assert!(member.terminate().success());
+    let rest: Vec<String> = lines.filter(|line| !line.is_empty()).collect();
+    let error = r#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#;
+    // A chunk of length 0 ends the body.
+    assert!(rest.ends_with(&[error.to_owned(), "0".to_owned()]), "{rest:?}");
 }
 
 /// Sends `request`, shuts down the sending side, and reads until EOF.

@@ -1,9 +1,12 @@
-//! Flags for operating system resources: `SO_REUSEPORT`, locked memory and log rotation.
+//! Flags for operating system resources: `SO_REUSEPORT`, locked memory, address space and log outputs.
 
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
 use std::time::Duration;
 
 use testkit::member::MemberSpec;
-use testkit::wait::{WAIT_TIMEOUT, ensure, until};
+use testkit::requests::http_post;
+use testkit::wait::{WAIT_TIMEOUT, ensure, until, wait_for_log};
 
 #[tokio::test]
 async fn sharing_a_port_requires_socket_reuse_port() {
@@ -41,6 +44,16 @@ fn mlock_locks_memory_or_fails_startup() {
     assert_ne!(locked.trim(), "0 kB");
 }
 
+/// The quota determines how much address space the database reserves.
+#[test]
+fn the_largest_quota_allows_startup_and_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let quota = format!("--quota-backend-bytes={}", i64::MAX);
+    let member = MemberSpec::new(dir.path()).with(&[&quota]).start();
+    let response = http_post(&member.endpoint, "/v3/kv/put", r#"{"key":"aw=="}"#).expect("a response");
+    assert!(response.contains(r#""revision":"2""#), "{response}");
+}
+
 #[test]
 fn a_log_file_is_rotated() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -63,4 +76,45 @@ fn a_log_file_is_rotated() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(member.terminate().success());
+}
+
+#[tokio::test]
+async fn an_empty_list_of_log_outputs_means_stderr() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut spec = MemberSpec::new(dir.path());
+    let [client, peer] = [spec.client_port, spec.peer_port].map(|port| format!("http://127.0.0.1:{port}"));
+    let settings = serde_json::json!({
+        "data-dir": spec.data,
+        "listen-client-urls": client,
+        "advertise-client-urls": client,
+        "listen-peer-urls": peer,
+        "log-outputs": [],
+    });
+    let file = dir.path().join("etcd.yml");
+    std::fs::write(&file, settings.to_string()).expect("the file is written");
+    spec.arguments = Some(vec![format!("--config-file={}", file.display())]);
+    wait_for_log(&spec.start(), "ready to serve client requests", 1).await;
+}
+
+#[test]
+#[ignore = "needs permission to mount"]
+fn needs_mount_the_journal_receives_the_log() {
+    if !crate::namespaces::enter("", "") {
+        return;
+    }
+    // This hides the host's journal, in this namespace only.
+    let mounted = Command::new("mount").args(["--no-mtab", "-t", "tmpfs", "none", "/run"]).status();
+    assert!(mounted.expect("mount runs").success());
+    std::fs::create_dir_all("/run/systemd/journal").expect("a directory");
+    let journal = UnixDatagram::bind("/run/systemd/journal/socket").expect("a socket");
+    journal.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
+    let dir = tempfile::tempdir().expect("a directory");
+    let _member = MemberSpec::new(dir.path()).with(&["--log-outputs=systemd/journal"]).spawn();
+    let mut datagram = vec![0; 1 << 16];
+    loop {
+        let len = journal.recv(&mut datagram).expect("a log line");
+        if String::from_utf8_lossy(&datagram[..len]).contains("ready to serve client requests") {
+            break;
+        }
+    }
 }

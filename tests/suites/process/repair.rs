@@ -145,6 +145,30 @@ async fn a_damaged_leader_repairs_itself_once_a_day() {
     assert_eq!(cluster.get(leader, "setting", false).await, Some(setting()));
 }
 
+/// Otherwise the kubelet would kill the process in the middle of a slow repair.
+#[tokio::test]
+async fn the_liveness_probe_passes_while_the_member_is_stopped_for_a_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), None);
+    write_setting(&cluster).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let address = format!("127.0.0.1:{}", cluster.specs[follower].client_port);
+    // The stop waits for this incomplete request, so the probes cannot miss the repair.
+    let mut stalled = std::net::TcpStream::connect(&address).unwrap();
+    stalled
+        .write_all(b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
+        .unwrap();
+    damage(&cluster.specs[follower]).await;
+    assert_ne!(read_setting(&cluster, follower).await, Ok(false));
+    let probe = async || {
+        let response = http(&address, "GET /livez HTTP/1.1").unwrap_or_default();
+        // Only a process without a running member sends this header.
+        ensure(response.contains(api::internal::STATE_HEADER), "the member still runs").map(|()| response)
+    };
+    let response = until(probe, || cluster.log(follower)).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
 /// A cluster in which members 0 and 1 have rebuilt their checksums, so that each needs the other as a witness.
 async fn with_unverified_donors(dir: &Path) -> Cluster {
     // Without the hash check, rebuilt checksums stay unverified.

@@ -199,3 +199,30 @@ async fn auto_tls_serves_a_self_signed_certificate() {
         assert!(member.terminate().success());
     }
 }
+
+/// Some client libraries keep an idle connection open with frequent pings, which etcd limits only without TLS.
+#[tokio::test]
+async fn pings_over_tls_are_not_limited() {
+    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const PING: [u8; 9] = [0, 0, 8, 6, 0, 0, 0, 0, 0];
+    const PING_ACK: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
+    let (dir, ca) = (tempfile::tempdir().expect("a directory"), test_ca());
+    let member = https_spec(dir.path(), &ca).spawn();
+    wait_for_log(&member, "ready to serve client requests", 1).await;
+    let mut stream = handshake(&member.endpoint, ca.client(None), "h2").await.expect("a handshake");
+    let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &SETTINGS].concat();
+    stream.write_all(&preface).await.expect("a preface");
+    for number in 0..10_u64 {
+        stream
+            .write_all(&[&PING[..], &number.to_be_bytes()].concat())
+            .await
+            .expect("a ping");
+        stream.flush().await.expect("a ping");
+        let mut header = [0; 9];
+        while header != PING_ACK {
+            stream.read_exact(&mut header).await.expect("the connection stays open");
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+            stream.read_exact(&mut payload).await.expect("a complete frame");
+        }
+    }
+}

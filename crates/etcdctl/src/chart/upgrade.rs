@@ -369,6 +369,8 @@ mod tests {
         let mut moved = release(3, "a");
         moved.peer_urls[0] = "https://store-0.store-headless:2380".to_owned();
         assert!(plan(&release(3, "a"), &moved).is_err_and(|reason| reason.contains(&url(0))));
+        // The running names may be the wrong ones, with which no cluster can form.
+        assert!(plan(&release(3, "a"), &moved).is_err_and(|reason| reason.contains("uninstall")));
         let mut rebuilt = release(3, "a");
         rebuilt.claim_name = "second".to_owned();
         assert!(plan(&rebuilt, &release(3, "a")).is_err_and(|reason| reason.ends_with("claimName=second")));

@@ -315,6 +315,21 @@ mod tests {
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), 9);
     }
 
+    /// The kernel ignores a client while the backlog is full.
+    #[test]
+    fn the_backlog_holds_a_burst_of_clients() {
+        // More than the backlog that std or tokio would choose.
+        const BURST: usize = 1100;
+        let limit = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let listener = Listener::tcp("127.0.0.1:0", false, &[]).unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], port(&listener)));
+        for number in 0..BURST.min(limit.trim().parse().unwrap()) {
+            // A closed connection stays in the backlog until it is accepted.
+            let connected = TcpStream::connect_timeout(&address, std::time::Duration::from_secs(10));
+            assert!(connected.is_ok(), "client {number}: {connected:?}");
+        }
+    }
+
     #[test]
     fn only_own_and_stale_socket_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();

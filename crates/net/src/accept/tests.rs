@@ -2,8 +2,12 @@
 
 use super::*;
 use crate::tls::TlsSettings;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use std::cell::RefCell;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
 use std::rc::Rc;
+use testkit::certificates::TestCa;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
@@ -141,5 +145,43 @@ async fn non_http_connections_are_closed() {
         if !is_accepted {
             assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "expected EOF, not a reset");
         }
+    }
+}
+
+/// The client is OpenSSL, because rustls cannot send such a name.
+#[tokio::test]
+async fn a_server_name_with_a_port_is_accepted() {
+    let ca = TestCa::new();
+    ca.issue("server", &["localhost"], ServerAuth, 1);
+    ca.issue("alice", &["alice.example"], ClientAuth, 2);
+    let settings = TlsSettings {
+        cert_file: ca.path("server.pem"),
+        key_file: ca.path("server.key"),
+        trusted_ca_file: ca.path("ca.pem"),
+        ..TlsSettings::default()
+    };
+    let admission = Admission::of_clients(Some(Arc::new(ServerTls::new(settings).unwrap())));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    // The server does not support X448, so it asks the last client for a second ClientHello.
+    for options in ["-tls1_2", "-tls1_3", "-tls1_3 -groups X448:X25519"] {
+        let mut client = Command::new("openssl")
+            .args(["s_client", "-quiet", "-connect", &address, "-servername", "localhost:2379"])
+            .args(["-cert", &ca.path("alice.pem"), "-key", &ca.path("alice.key")])
+            .args(options.split(' '))
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("openssl is installed");
+        client.stdin.take().unwrap().write_all(b"GET / HTTP/1.1\r\n").unwrap();
+        let accepting = async {
+            let (server, _) = listener.accept().await.ok()?;
+            let (_, _, identity) = admission.negotiate(server.into(), None).await.ok()??;
+            Some(identity?.common_name)
+        };
+        let name = tokio::time::timeout(Duration::from_secs(60), accepting).await;
+        client.kill().unwrap();
+        let output = client.wait_with_output().unwrap();
+        assert_eq!(name.ok().flatten().as_deref(), Some("alice"), "{options}: {output:?}");
     }
 }

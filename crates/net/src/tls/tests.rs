@@ -184,6 +184,22 @@ fn versions_and_cipher_suites_follow_the_settings() {
     );
 }
 
+/// Hardening guides for etcd list such suites.
+#[test]
+fn a_weak_cipher_suite_is_ignored_if_a_safe_one_is_listed() {
+    let authority = authority();
+    let safe = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
+    let cipher_suites = vec!["TLS_RSA_WITH_AES_256_GCM_SHA384".to_owned(), safe.to_owned()];
+    assert_eq!(check_suites(&cipher_suites), Ok(()));
+    let settings = TlsSettings {
+        max_version: "TLS1.2".to_owned(),
+        cipher_suites,
+        ..settings(&authority)
+    };
+    let (server, _) = handshake(&ServerTls::new(settings).unwrap(), authority.client(None)).unwrap();
+    assert_eq!(go_name(&server.negotiated_cipher_suite().unwrap()), safe);
+}
+
 #[test]
 fn invalid_files_get_go_error_messages() {
     let authority = authority();

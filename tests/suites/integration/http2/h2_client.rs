@@ -2,6 +2,7 @@
 
 use super::common;
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -179,6 +180,20 @@ async fn invalid_calls_fail_like_grpc_go() {
         let response = call(&send, odd, framed(b"")).await;
         assert_eq!((response.status.as_str(), response.text.as_str()), (status, text));
     }
+}
+
+#[tokio::test]
+async fn a_request_may_be_compressed_with_gzip() {
+    let (send, _) = connect(Config::default(), &h2::client::Builder::new()).await;
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(b"message").unwrap();
+    let mut body = framed(&encoder.finish().unwrap());
+    // The first byte of a message says whether it is compressed.
+    body[0] = 1;
+    let mut zipped = request("/test.Toy/Echo");
+    zipped.headers_mut().insert("grpc-encoding", "gzip".parse().unwrap());
+    let response = call(&send, zipped, body).await;
+    assert_eq!((response.status.as_str(), response.messages), ("0", vec![b"message".to_vec()]));
 }
 
 /// The HTTP handler receives the headers that the transport would consume for gRPC, such as `grpc-timeout`.

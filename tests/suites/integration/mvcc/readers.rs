@@ -225,6 +225,24 @@ fn partial_result_is_a_prefix_of_the_full_response() {
     }
 }
 
+/// A short read runs on a connection's thread, where sorting a large range would delay other clients.
+#[test]
+fn a_page_of_a_large_range_is_a_short_read_only_in_key_order() {
+    let mut member = Member::new();
+    for n in 0..500 {
+        member.writer.put(&put(n, n), &mut NoLeases).unwrap();
+        member.finish();
+    }
+    let by_key = pb::RangeRequest { limit: 1, ..everything() };
+    assert!(member.store.range_if_short(&by_key).unwrap().is_some());
+    let by_value = pb::RangeRequest {
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        sort_order: pb::range_request::SortOrder::Ascend.into(),
+        ..by_key
+    };
+    assert!(member.store.range_if_short(&by_value).unwrap().is_none());
+}
+
 #[test]
 fn stream_chunks_share_one_revision() {
     let mut member = Member::new();

@@ -59,6 +59,16 @@ fn every_method_signs_and_verifies() {
     assert!(matches!(jwt("RS256", "no key", ""), Err(KeyError::Unusable(..))));
 }
 
+/// `ssh-keygen -m PEM` and `openssl rsa -RSAPublicKey_out` write this format.
+#[test]
+fn an_rsa_public_key_may_be_in_pkcs1_format() {
+    let pair = rcgen::KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
+    let content = base64::engine::general_purpose::STANDARD.encode(pair.public_key_raw());
+    let public = format!("-----BEGIN RSA PUBLIC KEY-----\n{content}\n-----END RSA PUBLIC KEY-----\n");
+    let token = jwt("RS256", &pair.serialize_pem(), &public).unwrap().sign(&alice(), 1000).unwrap();
+    assert_eq!(jwt("RS256", "", &public).unwrap().verify(&token, 1000), Some(alice()));
+}
+
 fn token(header: &str, claims: &str, key: &str) -> String {
     let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), signed.as_bytes());
