@@ -194,4 +194,10 @@ mod tests {
             assert!(differing(text).is_empty(), "{text}");
         }
     }
+
+    /// With it, a stuck write blocks linearizable reads, and a leader's snapshot can lack acknowledged writes.
+    #[test]
+    fn early_commit_is_off_by_default() {
+        assert!(!FeatureGates::default().is_enabled(Feature::EarlyCommit));
+    }
 }

@@ -228,4 +228,26 @@ mod tests {
             assert_eq!(call.step(Duration::ZERO, &member, Event::Answered(Outcome::Renewed(5))), expected);
         }
     }
+
+    /// While its disk hangs, a deposed leader applies no entry of the new term, so its lessor stays primary.
+    #[test]
+    fn a_deposed_leader_forwards_a_renewal_before_its_lessor_is_demoted() {
+        let config = Config::single("a", "/data".into(), "http://a:2380", "http://a:2379");
+        let opened = bootstrap::open(&world::sim::SimDisk::new().dyn_disk(), &config, Duration::ZERO, 1).unwrap();
+        let member = Handles::of(&opened);
+        let successor = Member {
+            id: 2,
+            peer_urls: vec!["http://b:2380".to_owned()],
+            is_learner: false,
+            name: "b".to_owned(),
+            client_urls: Vec::new(),
+        };
+        member.cluster.update(|state| state.members.insert(successor.id, successor.clone()));
+        member.lessor.promote(Duration::ZERO, Duration::ZERO);
+        for (leader, expected) in [(member.member_id.0, Step::Confirm), (successor.id, Step::Forward(successor))] {
+            member.progress.set_leader(leader);
+            let mut call = LeaseCall::new(LeaseId(1), Query::Renew, Duration::MAX);
+            assert_eq!(call.step(Duration::ZERO, &member, Event::Continue), expected);
+        }
+    }
 }

@@ -322,3 +322,14 @@ impl CompactJob {
         self.phase = Phase::Done(hash);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commits_of_a_compaction_stop_growing_with_the_file() {
+        let file_bytes = [1 << 20, 1 << 30, 30 << 30];
+        assert_eq!(file_bytes.map(Rewrites::limit), [512 << 10, 1 << 20, 2 << 20]);
+    }
+}

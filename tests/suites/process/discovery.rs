@@ -165,3 +165,15 @@ async fn needs_mount_srv_discovery_ignores_a_wildcard_search_domain() {
         assert_eq!((name, urls), (&format!("m{number}"), &vec![url]));
     }
 }
+
+/// SRV records give such names, but `/etc/hosts` lists them without the dot.
+#[tokio::test]
+#[ignore = "needs permission to mount"]
+async fn needs_mount_a_name_with_a_trailing_dot_is_found_in_the_hosts_file() {
+    if !namespaces::enter("127.0.0.7 m0.quorate.test\n", "") {
+        return;
+    }
+    dns::serve("127.0.0.1:53", |_, _| (dns::NXDOMAIN, Vec::new()));
+    let found = client::net::resolve("m0.quorate.test.", 2380).await.expect("an address");
+    assert_eq!(found, [([127, 0, 0, 7], 2380).into()]);
+}

@@ -187,7 +187,7 @@ async fn a_learner_is_added_promoted_made_leader_and_removed() {
 /// A removed member runs for a few more seconds, to tell its peers that it knows of the removal. Its clients must move
 /// to another member at once.
 #[tokio::test]
-async fn clients_leave_a_removed_member() {
+async fn clients_leave_a_removed_member_whose_next_start_exits_with_success() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), None);
     let leader = cluster.leader().await;
@@ -212,6 +212,10 @@ async fn clients_leave_a_removed_member() {
     }
     // A member that held the next write until its exit would let at most one write through.
     assert!(acknowledged > 1, "{acknowledged} writes while the removed member was shutting down");
+
+    // A service manager would repeat a startup that fails for ever.
+    let status = cluster.specs[departing].spawn().wait_for_exit(WAIT_TIMEOUT);
+    assert!(status.success(), "{}", cluster.log(departing));
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -9,7 +9,9 @@ use testkit::ports::free_port;
 use testkit::requests::http;
 use testkit::wait::{ensure, until};
 
-use crate::repair::{damage, lone_member, read_setting, stop, wait_for_line, wait_for_metric, write_setting};
+use crate::repair::{
+    commit_once, damage, lone_member, read_setting, stop, wait_for_line, wait_for_metric, write_setting,
+};
 
 const ENDED: &str = "ended this member's quarantine";
 
@@ -122,6 +124,27 @@ async fn a_quarantined_leader_restores_its_quorum_from_its_wal() {
     cluster.put(2, "later", "written").await;
     assert_eq!(cluster.get(2, "missed", false).await.as_deref(), Some("49"));
     assert!(cluster.log(0).contains("gets its entries from the WAL"));
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_follower_catches_up_although_the_leaders_snapshot_would_be_corrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    // Without the scrubber, only the snapshot reads the corrupt value.
+    let flags = [("snapshot-count", "5"), ("snapshot-catchup-entries", "2"), ("scrub-interval", "0")];
+    let mut cluster = Cluster::start_with(dir.path(), None, &flags);
+    write_setting(&cluster).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.kill(follower);
+    for number in 0..20 {
+        cluster.put(leader, "missed", &number.to_string()).await;
+    }
+    commit_once(&cluster, leader).await;
+    damage(&cluster.specs[leader]).await;
+    cluster.restart(follower);
+    assert_eq!(cluster.get(follower, "missed", false).await.as_deref(), Some("19"));
+    assert_eq!(read_setting(&cluster, follower).await, Ok(true));
 }
 
 /// Only the leader sends snapshots.

@@ -282,4 +282,40 @@ mod tests {
         let error = storage.install_copy(&found, cluster, MemberId(1), Duration::ZERO).unwrap_err();
         assert!(error.to_string().contains("now holds the WAL of"), "{error}");
     }
+
+    #[test]
+    fn a_bad_sector_is_damage_of_the_file_that_holds_it() {
+        let config = Config::single("m0", "/data".into(), "http://m0:2380", "");
+        let segment = config.wal_dir().join("0000000000000000-0000000000000000.wal");
+        for (path, evidence) in [(segment, Evidence::Wal), (config.db_path(), Evidence::Database)] {
+            let disk = SimDisk::new();
+            let open = || bootstrap::open(&disk.dyn_disk(), &config, Duration::ZERO, 1).map(drop);
+            open().unwrap();
+            disk.fail_page(&path, 0);
+            let error = open().unwrap_err();
+            let damage = Storage::new(&disk.dyn_disk(), &config).diagnose(&error);
+            let found = damage.map(|damage| (damage.found.evidence, damage.is_read_error));
+            assert_eq!(found, Some((evidence, true)), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_repair_uses_the_room_of_the_files_that_a_completed_one_has_set_aside() {
+        for is_completed in [true, false] {
+            let disk = SimDisk::new();
+            let config = Config::single("m0", "/data".into(), "", "");
+            let mut storage = Storage::new(&disk.dyn_disk(), &config);
+            let earlier = storage.files.aside_dir().join("db");
+            disk.install_file(&config.db_path(), &[1; 5000]).unwrap();
+            disk.install_file(&earlier, &[1; 5000]).unwrap();
+            if is_completed {
+                disk.install_file(&earlier.with_file_name("repaired"), b"").unwrap();
+            }
+            disk.set_free_bytes(Some(100));
+            let room = if is_completed { 5100 } else { 100 };
+            assert_eq!(storage.inspect(Duration::ZERO).free_bytes, room);
+            storage.begin_copy(Incoming::new(Default::default()), 1, true).unwrap();
+            assert_eq!(disk.dyn_disk().exists(&earlier).unwrap(), !is_completed);
+        }
+    }
 }

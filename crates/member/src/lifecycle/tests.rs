@@ -311,6 +311,16 @@ fn only_the_founder_forms_a_cluster_and_only_with_the_listed_processes() {
     }
 }
 
+/// Otherwise hosts that start before their volumes are mounted would form an empty cluster with the old one's IDs.
+#[test]
+fn the_founder_of_several_members_draws_a_formation() {
+    let [a, b, c] = ["a", "b", "c"].map(|name| config(name, &["a", "b", "c"]));
+    let mut lifecycle = joining(&a, Event::Empty);
+    decide(&mut lifecycle, &[("b", empty(&b)), ("c", empty(&c))], ROOMY);
+    let action = lifecycle.feed(LATER, Event::Done(Ok(())));
+    assert!(matches!(action, Action::Start(Entry::Form { formation: 77, .. })), "{action:?}");
+}
+
 #[test]
 fn a_formation_has_its_own_ids_which_prove_the_flags() {
     let flags = config("a", &["a", "b", "c"]);

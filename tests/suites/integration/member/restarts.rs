@@ -106,6 +106,35 @@ fn only_the_segments_after_the_disk_snapshot_are_read() {
     assert!(reads_at_start(&disk) > segments);
 }
 
+/// Each segment that startup evicts from the page cache is a mutating call, and must be read from the disk again.
+#[test]
+fn a_long_wal_is_read_once_and_evicted_only_after_a_crash() {
+    let config = Config {
+        snapshot_count: 10_000,
+        ..config()
+    };
+    for is_clean in [true, false] {
+        let disk = SimDisk::new();
+        let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
+        put(&mut node, 400, 4000);
+        node.stop().expect("stops");
+        let segments = wal::segments(&disk.dyn_disk(), &config.wal_dir()).unwrap().len() as u64;
+        let before = disk.reads();
+        wal::valid_snapshots(&disk.dyn_disk(), &config.wal_dir()).unwrap();
+        let reads_of_one_pass = disk.reads() - before;
+        if is_clean {
+            let clean_stop = CleanStop::new(&disk.dyn_disk(), &config.snap_dir(), &config.wal_dir());
+            clean_stop.record().expect("recorded");
+        }
+
+        let before = (disk.reads(), disk.calls());
+        let _node = Node::open(&disk.dyn_disk(), &config, 2 << 20).expect("opens");
+        let (reads, calls) = (disk.reads() - before.0, disk.calls() - before.1);
+        assert_eq!(reads / reads_of_one_pass, 1, "{reads} reads, {reads_of_one_pass} in a pass");
+        assert_eq!(calls / segments, u64::from(!is_clean), "{calls} calls, {segments} segments");
+    }
+}
+
 #[test]
 fn only_frequent_small_writes_wait_a_second_for_their_commit() {
     let disk = SimDisk::new();

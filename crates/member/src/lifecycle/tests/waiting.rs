@@ -142,3 +142,25 @@ fn the_only_voter_names_the_recovery_if_a_learner_has_its_data() {
         lifecycle.reason()
     );
 }
+
+/// The metrics port shows the reason to callers without credentials.
+#[test]
+fn the_reason_for_waiting_names_no_key() {
+    const DETAIL: &str = "a revision does not match its checksum (key \"/payroll\")";
+    let assert_reason = |lifecycle: &Lifecycle, expected: &str| {
+        let reason = lifecycle.reason();
+        assert!(reason.contains(expected) && !reason.contains("payroll"), "{reason}");
+    };
+    let damage = Damage {
+        found: Quarantine::new(Evidence::Database, DETAIL),
+        ..damage(true)
+    };
+    let mut lifecycle = starting();
+    lifecycle.feed(LATER, Event::StartFailed(Some(damage)));
+    decide(&mut lifecycle, &[], ROOMY);
+    assert_reason(&lifecycle, "waiting");
+    decide(&mut lifecycle, &[("b", donor(2)), ("c", donor(3))], ROOMY);
+    assert_reason(&lifecycle, "fetching a copy");
+    lifecycle.feed(LATER, Event::Offered(Err(DETAIL.to_owned())));
+    assert_reason(&lifecycle, "has failed");
+}

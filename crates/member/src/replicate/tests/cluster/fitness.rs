@@ -503,6 +503,24 @@ fn elections_follow_priorities() {
     assert_eq!((cluster.members[3].role, cluster.causes()), (Role::Leader, vec![]));
 }
 
+/// A long election timeout is how operators of etcd keep a distant member from leading.
+#[test]
+fn a_member_with_a_long_timeout_lets_the_other_win_an_election() {
+    for (distant, near) in [(1, 2), (2, 1)] {
+        let mut cluster = TestCluster::with_fitness(&[DEFAULT; 3]);
+        let start = Start {
+            election_ticks: 100,
+            ..cluster.disk(distant)
+        };
+        cluster.restart(distant, start);
+        cluster.members[distant].enable_fitness(DEFAULT.unwrap());
+        cluster.run(10 * SECOND);
+        cluster.kill(0);
+        cluster.run(SECOND / 2);
+        assert_eq!((cluster.leader(), cluster.causes()), (near, vec![]));
+    }
+}
+
 #[test]
 fn an_arbiter_wins_with_the_newest_entries_and_transfers_leadership() {
     for other in [DEFAULT, None] {
