@@ -16,6 +16,7 @@ mod disk;
 mod distributed_tracing;
 mod donors;
 mod durability;
+mod etcdctl;
 mod failover;
 mod first_start;
 mod fitness;

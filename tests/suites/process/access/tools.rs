@@ -1,6 +1,5 @@
 //! `etcdctl` does not expose the data that it reads.
 
-use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Child, Command, Stdio};
@@ -10,10 +9,7 @@ use testkit::cluster::PUT;
 use testkit::member::MemberSpec;
 use testkit::requests::{connect, http};
 
-/// The arguments of `etcdctl`, one per line.
-const ARGUMENTS: &str = "QUORATE_TEST_ETCDCTL_ARGUMENTS";
-
-/// A second process that runs the current test, which must begin with [`Etcdctl::run_if_child`]. Killed on drop.
+/// `etcdctl` under a umask that hides nothing. Killed on drop.
 struct Etcdctl(Child);
 
 impl Etcdctl {
@@ -21,22 +17,11 @@ impl Etcdctl {
         let mut command = Command::new("sh");
         command
             .args(["-c", "umask 0; exec \"$0\" \"$@\""])
-            .arg(std::env::current_exe().unwrap());
-        command.args(["--exact", std::thread::current().name().expect("the test's name")]);
-        command
-            .env(ARGUMENTS, arguments.join("\n"))
+            .arg(crate::etcdctl::binary())
+            .args(arguments)
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         Etcdctl(command.spawn().unwrap())
-    }
-
-    async fn run_if_child() {
-        let Ok(arguments) = std::env::var(ARGUMENTS) else { return };
-        let arguments: Vec<OsString> = arguments.lines().map(OsString::from).collect();
-        let Ok(call) = etcdctl::ROOT.call(&arguments) else {
-            panic!("invalid arguments")
-        };
-        std::process::exit(i32::from((call.run)(call.into()).await.is_err()));
     }
 }
 
@@ -47,9 +32,8 @@ impl Drop for Etcdctl {
     }
 }
 
-#[tokio::test]
-async fn a_saved_snapshot_is_private() {
-    Etcdctl::run_if_child().await;
+#[test]
+fn a_saved_snapshot_is_private() {
     let dir = tempfile::tempdir().unwrap();
     let (member, path) = (MemberSpec::new(dir.path()).start(), dir.path().join("saved.db"));
     let mut save = Etcdctl::spawn(&["--endpoints", &member.endpoint, "snapshot", "save", path.to_str().unwrap()]);
@@ -59,7 +43,6 @@ async fn a_saved_snapshot_is_private() {
 
 #[tokio::test]
 async fn the_console_withholds_a_secret_until_it_is_confirmed() {
-    Etcdctl::run_if_child().await;
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).start();
     let client = connect(&member.endpoint).await.unwrap();

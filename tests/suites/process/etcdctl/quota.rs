@@ -1,15 +1,18 @@
-//! `etcdctl quota`, and the quotas in `top` and `doctor`.
+//! `etcdctl quota`, and the quotas in `top`, `doctor`, `snapshot import` and `make-mirror`.
 
 use serde_json::json;
-
-use super::begin;
-use super::diagnose::{json, run};
 use testkit::member::{Member, MemberSpec};
 
-pub fn check() {
+use super::{begin, eventually, json, run};
+
+fn text(member: &Member, line: &str) -> (Option<i32>, String) {
+    run(member, &line.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn invalid_quota_commands_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let member = MemberSpec::new(dir.path()).start();
-    let text = |line: &str| run(&member, &line.split(' ').collect::<Vec<_>>());
+    let member = &MemberSpec::new(dir.path()).start();
     for (line, status) in [
         ("quota set /a/", 128),
         ("quota set  --keys=1", 128),
@@ -21,8 +24,14 @@ pub fn check() {
         ("quota remove /a/", 1),
         ("quota sett", 128),
     ] {
-        assert_eq!(text(line).0, Some(status), "{line}");
+        assert_eq!(text(member, line).0, Some(status), "{line}");
     }
+}
+
+#[test]
+fn sizes_take_decimal_and_binary_units() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
     for (size, bytes) in [
         ("100MB", 100_000_000),
         ("1Gi", 1 << 30),
@@ -31,48 +40,70 @@ pub fn check() {
         ("512", 512),
     ] {
         assert_eq!(
-            json(&member, &["quota", "set", "/a/", "--bytes", size])["quotas"][0]["maxBytes"],
+            json(member, &["quota", "set", "/a/", "--bytes", size])["quotas"][0]["maxBytes"],
             bytes
         );
     }
-    text("put /a/1 value");
+}
+
+#[test]
+fn a_full_quota_is_enforced_and_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    text(member, "quota set /a/ --bytes=512");
+    text(member, "put /a/1 value");
     assert_eq!(
-        text("quota set /a/ --keys=1").1,
+        text(member, "quota set /a/ --keys=1").1,
         "Quota of /a/ set to 1 key (was 512 B); 100% used\n"
     );
-    assert!(text("put /a/2 value").1.contains("\"/a/\" is limited to 1 key"));
+    assert!(text(member, "put /a/2 value").1.contains("\"/a/\" is limited to 1 key"));
     let listed = json!({"prefix": "/a/", "bytes": 9, "maxBytes": null, "keys": 1, "maxKeys": 1, "usedPercent": 100, "warn": false});
-    assert_eq!(json(&member, &["quota", "list"])["quotas"], json!([listed]));
-    let top = json(&member, &["top", "--once", "--interval=100ms"]);
+    assert_eq!(json(member, &["quota", "list"])["quotas"], json!([listed]));
+    let top = json(member, &["top", "--once", "--interval=100ms"]);
     let row = top["rows"].as_array().unwrap().iter().find(|row| row["name"] == "/a/").unwrap();
     assert_eq!(row["quotaPercent"].as_f64(), Some(100.0));
-    assert!(text("doctor").1.contains("/a/ uses 100% of its quota"));
+    assert!(text(member, "doctor").1.contains("/a/ uses 100% of its quota"));
+}
 
+#[test]
+fn concurrent_changes_lose_no_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
     let concurrent: Vec<_> = (0..8)
-        .map(|n| begin(&member, &["quota", "set", &format!("/\x1b{n}"), "--keys=1"]))
+        .map(|n| begin(member, &["quota", "set", &format!("/\x1b{n}"), "--keys=1"]))
         .collect();
     assert!(
         concurrent
             .into_iter()
             .all(|child| child.wait_with_output().unwrap().status.success())
     );
-    assert_eq!(text("quota list").1.matches(r"/\x1b").count(), 8);
-    assert_eq!(json(&member, &["quota", "list"])["quotas"][0]["prefix"], "/\x1b0");
-    for prefix in (0..8).map(|n| format!(r"/\x1b{n}")).chain(["/a/".to_owned()]) {
-        assert_eq!(text(&format!("quota remove {prefix}")).0, Some(0));
+    assert_eq!(text(member, "quota list").1.matches(r"/\x1b").count(), 8);
+    assert_eq!(json(member, &["quota", "list"])["quotas"][0]["prefix"], "/\x1b0");
+    for prefix in (0..8).map(|n| format!(r"/\x1b{n}")) {
+        assert_eq!(text(member, &format!("quota remove {prefix}")).0, Some(0));
     }
-    assert_eq!(text("get /quorate/ --prefix").1, "");
-
-    the_quota_key_blocks_neither_import_nor_mirroring(dir.path(), &member);
-
-    text("put /quorate/quotas {\"version\":2}");
-    assert!(text("quota set /a/ --keys=1").1.contains("format version 2 is not supported"));
+    assert_eq!(text(member, "get /quorate/ --prefix").1, "");
 }
 
-fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, source: &Member) {
-    let text = |member: &Member, line: &str| run(member, &line.split(' ').collect::<Vec<_>>());
-    let file = dir.join("snapshot").display().to_string();
+#[test]
+fn quotas_in_a_newer_format_are_not_overwritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    text(member, "put /quorate/quotas {\"version\":2}");
+    assert!(
+        text(member, "quota set /a/ --keys=1")
+            .1
+            .contains("format version 2 is not supported")
+    );
+}
+
+#[test]
+fn the_quota_key_blocks_neither_import_nor_mirroring() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = &MemberSpec::new(dir.path()).start();
+    let file = dir.path().join("snapshot").display().to_string();
     for line in [
+        "put /a/1 value",
         "put /z/1 a",
         "put /z/2 b",
         "quota set /z/ --keys=1",
@@ -82,7 +113,6 @@ fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, sour
     }
     let other = tempfile::tempdir().unwrap();
     let standby = MemberSpec::new(other.path()).start();
-    the_first_copy_fits_a_small_transaction_limit(source);
     let is_copied = || text(&standby, "get --prefix /").1 == text(source, "get --prefix /").1;
     assert_eq!(text(&standby, &format!("snapshot import {file} --prefix=/")).0, Some(0));
     assert!(is_copied());
@@ -94,11 +124,11 @@ fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, sour
 
     text(source, "quota set /z/ --keys=2");
     let mut mirror = begin(source, &["make-mirror", &standby.endpoint]);
-    until("the mirror passes the quotas that it would copy", is_copied);
+    assert!(eventually(is_copied), "the mirror passes the quotas that it would copy");
     text(&standby, "quota set /own/ --keys=1");
     text(source, "quota set /z/ --keys=9");
     text(source, "put /last x");
-    until("the mirror continues", || !text(&standby, "get /last").1.is_empty());
+    assert!(eventually(|| !text(&standby, "get /last").1.is_empty()), "the mirror continues");
     mirror.kill().unwrap();
     assert!(
         String::from_utf8(mirror.wait_with_output().unwrap().stderr)
@@ -106,22 +136,4 @@ fn the_quota_key_blocks_neither_import_nor_mirroring(dir: &std::path::Path, sour
             .contains("quotas of its own")
     );
     assert!(text(&standby, "quota list").1.contains("/own/"));
-}
-
-fn until(what: &str, condition: impl Fn() -> bool) {
-    let started = std::time::Instant::now();
-    while !condition() {
-        assert!(started.elapsed().as_secs() < 60, "{what}");
-    }
-}
-
-fn the_first_copy_fits_a_small_transaction_limit(source: &Member) {
-    let dir = tempfile::tempdir().unwrap();
-    let destination = MemberSpec::new(dir.path()).with(&["--max-txn-ops=1"]).start();
-    let mut mirror = begin(source, &["make-mirror", "--prefix=/z/", &destination.endpoint]);
-    until("both keys are copied", || {
-        run(&destination, &["get", "--prefix", "/z/"]).1 == "/z/1\na\n/z/2\nb\n"
-    });
-    mirror.kill().unwrap();
-    mirror.wait().unwrap();
 }

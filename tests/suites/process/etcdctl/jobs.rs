@@ -1,0 +1,192 @@
+//! The commands that keep running, such as `lock` and `make-mirror`.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::{Child, Command};
+
+use testkit::cluster::named_spec;
+use testkit::member::{MemberSpec, Signal};
+use testkit::wait::WAIT_TIMEOUT;
+
+use super::{begin, etcdctl, eventually, output};
+
+#[test]
+fn a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    output(&member, &["put", "job/holder", ""]);
+    let waiter = begin(&member, &["lock", "job", "printenv", "ETCD_LOCK_REV"]);
+    assert!(eventually(
+        || output(&member, &["get", "job/", "--prefix"]).matches("job/").count() == 2
+    ));
+    output(&member, &["put", "result", "done"]);
+    output(&member, &["del", "job/holder"]);
+    let revision = String::from_utf8(waiter.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(output(&member, &["get", "result", "--rev", revision.trim()]), "result\ndone\n");
+}
+
+#[test]
+fn an_interrupt_fails_a_lock_waiter_but_not_the_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    let first_line = |child: &mut Child| {
+        let mut line = String::new();
+        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        line
+    };
+    let interrupt = |child: &Child| Command::new("kill").arg("-INT").arg(child.id().to_string()).status().unwrap();
+    let mut holder = begin(member, &["lock", "mine"]);
+    assert!(first_line(&mut holder).starts_with("mine/"));
+    let waiting = begin(member, &["lock", "mine"]);
+    // Waits until both clients have their key in the lock's queue.
+    while begin(member, &["get", "mine/", "--prefix", "--keys-only"])
+        .wait_with_output()
+        .unwrap()
+        .stdout
+        .split(|byte| *byte == b'/')
+        .count()
+        < 3
+    {}
+    interrupt(&waiting);
+    let output = waiting.wait_with_output().unwrap();
+    assert_eq!(
+        (output.status.code(), &output.stderr[..]),
+        (Some(1), &b"Error: context canceled\n"[..])
+    );
+    interrupt(&holder);
+    assert!(holder.wait().unwrap().success());
+}
+
+#[test]
+fn reports_a_lost_lock_and_runs_no_command_without_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    let run =
+        |arguments: &[&str]| String::from_utf8(begin(member, arguments).wait_with_output().unwrap().stdout).unwrap();
+    let script = format!("echo held; while kill -0 $PPID && kill -0 {}; do sleep 0.1; done", member.pid());
+    let mut holder = begin(member, &["lock", "job", "--", "sh", "-c", &script]);
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0; 5]).unwrap();
+    let waiter = begin(member, &["lock", "job", "echo", "ran"]);
+    while run(&["get", "job/", "--prefix"]).matches("job/").count() < 2 {}
+    run(&["del", "job/", "--prefix"]);
+    let waiter = waiter.wait_with_output().unwrap();
+    assert!(waiter.status.code() == Some(1) && waiter.stdout.is_empty(), "{waiter:?}");
+    let warning = BufReader::new(holder.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    assert!(warning.contains("lost the lock"), "{warning}");
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+}
+
+#[test]
+fn a_holder_that_cannot_renew_its_lease_exits() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    let mut holder = begin(&member, &["lock", "--ttl=5", "--command-timeout=1h", "job"]);
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    let leases = output(&member, &["lease", "list"]);
+    let mut keeper = begin(&member, &["lease", "keep-alive", leases.lines().last().unwrap()]);
+    keeper.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    member.freeze();
+    let statuses = [holder, keeper].map(|mut child| {
+        eventually(|| child.try_wait().unwrap().is_some());
+        child.kill().unwrap();
+        child.wait().unwrap().code()
+    });
+    assert_eq!(statuses, [Some(5), Some(0)]);
+}
+
+#[test]
+fn a_job_that_ends_in_an_outage_releases_its_lock_afterwards() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = named_spec(dir.path(), 0);
+    let mut member = spec.start();
+    let script = format!("kill -9 {}; echo done", member.pid());
+    let mut job = begin(
+        &member,
+        &["lock", "--ttl=600", "--command-timeout=1ms", "job", "--", "sh", "-c", &script],
+    );
+    job.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    member.wait_for_exit(WAIT_TIMEOUT);
+    let member = spec.start();
+    assert!(job.wait().unwrap().success());
+    assert_eq!(output(&member, &["lease", "list"]), "found 0 leases\n");
+}
+
+/// Two separate members with the same lease ID and different TTLs show which one renews.
+#[test]
+fn renews_at_the_next_endpoint_when_a_member_is_paused() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let [first, second] = dirs.each_ref().map(|dir| MemberSpec::new(dir.path()).start());
+    for (member, ttl) in [(&second, 600), (&first, 18)] {
+        testkit::requests::http_post(&member.endpoint, "/v3/lease/grant", &format!(r#"{{"ID":7,"TTL":{ttl}}}"#))
+            .unwrap();
+    }
+    // The transport must not be what notices the pause.
+    let mut keeper = begin(
+        &first,
+        &["--endpoints", &second.endpoint, "--keepalive-time=1h", "lease", "keep-alive", "7"],
+    );
+    let mut lines = BufReader::new(keeper.stdout.take().unwrap()).lines().map(Result::unwrap).peekable();
+    lines.peek().expect("a renewal");
+    first.signal(Signal::STOP);
+    assert!(lines.any(|line| line.contains("TTL(600)")));
+    keeper.kill().unwrap();
+    keeper.wait().unwrap();
+}
+
+#[test]
+fn renews_while_stdout_is_blocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let post = |path, body| testkit::requests::http_post(&member.endpoint, path, body).unwrap();
+    let (mut full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write(&[0; 4096]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    post("/v3/lease/grant", r#"{"ID":7,"TTL":6}"#);
+    post("/v3/lease/grant", r#"{"ID":8,"TTL":9}"#);
+    let mut keeper = etcdctl()
+        .args(["--endpoints", &member.endpoint, "lease", "keep-alive", "7"])
+        .stdout(std::os::fd::OwnedFd::from(full))
+        .spawn()
+        .unwrap();
+    let leases = || String::from_utf8(begin(&member, &["lease", "list"]).wait_with_output().unwrap().stdout).unwrap();
+    while leases().contains("0008") {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    let remaining = leases();
+    keeper.kill().unwrap();
+    keeper.wait().unwrap();
+    assert!(remaining.contains("0007"), "{remaining}");
+}
+
+#[test]
+fn a_mirror_from_the_first_revision_copies_a_compacted_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, destination] =
+        [0, 1].map(|index| named_spec(dir.path(), index).with(&["--max-request-bytes=10000"]).start());
+    // Together, these exceed the limit.
+    for key in ["a", "b"] {
+        assert_eq!(output(&source, &["put", key, &"x".repeat(8000)]), "OK\n");
+    }
+    output(&source, &["put", "key", "value"]);
+    assert_eq!(output(&source, &["compaction", "2"]), "compacted revision 2\n");
+    let mut mirror = begin(&source, &["make-mirror", "--rev=1", &destination.endpoint]);
+    let is_copied = eventually(|| output(&destination, &["get", "key"]) == "key\nvalue\n");
+    mirror.kill().unwrap();
+    let printed = mirror.wait_with_output();
+    assert!(is_copied, "{printed:?}");
+}
+
+#[test]
+fn the_first_copy_fits_a_small_transaction_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = named_spec(dir.path(), 0).start();
+    let destination = named_spec(dir.path(), 1).with(&["--max-txn-ops=1"]).start();
+    output(&source, &["put", "/z/1", "a"]);
+    output(&source, &["put", "/z/2", "b"]);
+    let mut mirror = begin(&source, &["make-mirror", "--prefix=/z/", &destination.endpoint]);
+    let is_copied = eventually(|| output(&destination, &["get", "--prefix", "/z/"]) == "/z/1\na\n/z/2\nb\n");
+    mirror.kill().unwrap();
+    let printed = mirror.wait_with_output();
+    assert!(is_copied, "{printed:?}");
+}
