@@ -3,8 +3,13 @@
 //! Cargo builds a package's binary only for that package's own tests. This target has the same name as the server's, so
 //! that `cargo test --test process` builds the binary for both.
 
-use std::io::Read as _;
-use std::net::TcpListener;
+use std::ffi::OsStr;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -64,4 +69,41 @@ fn doctor_and_top_refuse_invalid_arguments() {
         let output = etcdctl(&silent).current_dir(&dir).args(line.split(' ')).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
     }
+}
+
+/// Scripts with `pipefail` tolerate this signal, as in `etcdctl get key | head -1`.
+#[test]
+fn a_broken_pipe_ends_the_process_with_sigpipe() {
+    const SIGPIPE: i32 = 13;
+    let (stdout, _reader) = UnixStream::pair().unwrap();
+    // Closing the reader would not do, because another test's child can hold it for a moment.
+    stdout.shutdown(Shutdown::Write).unwrap();
+    let output = etcdctl(&silent_port())
+        .arg("version")
+        .stdout(OwnedFd::from(stdout))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.signal(), Some(SIGPIPE), "{output:?}");
+}
+
+#[test]
+fn put_sends_no_value_whose_input_has_failed() {
+    let (stdin, mut writer) = UnixStream::pair().unwrap();
+    writer.write_all(b"half a val").unwrap();
+    // The read after these bytes fails.
+    stdin.set_nonblocking(true).unwrap();
+    let output = etcdctl(&silent_port())
+        .args(["put", "key"])
+        .stdin(OwnedFd::from(stdin))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(128), "{output:?}");
+}
+
+#[test]
+fn a_name_that_is_not_utf8_is_refused() {
+    let (name, silent) = (OsStr::from_bytes(b"Z\xfcrich"), silent_port());
+    // If the name were accepted, the login would time out.
+    let output = etcdctl(&silent).args(["--user=a:b", "role", "add"]).arg(name).output().unwrap();
+    assert!(output.stderr.ends_with(b"is not valid UTF-8\n"), "{output:?}");
 }

@@ -426,6 +426,28 @@ async fn a_watch_logs_in_again_if_its_password_is_set_again() {
 }
 
 #[tokio::test]
+async fn renewals_log_in_again_if_their_token_becomes_invalid() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).with(&["--bcrypt-cost=4"]).start();
+    let client = client_of(&[&member]);
+    crate::auth::enable_auth(&testkit::requests::connect(&member.endpoint).await.unwrap()).await;
+    client.login("root", "pw").await.unwrap();
+    client.lease_grant(&pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    let mut keeper = LeaseKeeper::new(&client);
+    keeper.renew(7);
+    in_time(keeper.next()).await.unwrap();
+    // This invalidates the token as its expiry would.
+    let request = pb::AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: "pw".into(),
+        ..Default::default()
+    };
+    client.user_change_password(&request).await.unwrap();
+    keeper.renew(7);
+    assert_eq!(in_time(keeper.next()).await.unwrap().0.ttl, 600);
+}
+
+#[tokio::test]
 async fn a_member_that_stops_takes_its_waiters_out_of_the_queue() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), None);

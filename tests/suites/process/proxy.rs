@@ -99,6 +99,19 @@ async fn the_gateway_forwards_and_reactivates_endpoints() {
 }
 
 #[tokio::test]
+async fn a_proxy_without_tls_needs_no_system_cas() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let mut spec = proxy_spec(dir.path(), &member, "grpc-proxy", &[]);
+    let missing = dir.path().join("missing").display().to_string();
+    spec.environment = ["SSL_CERT_FILE", "SSL_CERT_DIR"]
+        .map(|name| (name.to_owned(), missing.clone()))
+        .into();
+    let proxy = spec.start();
+    assert!(get(&connect(&proxy.endpoint).await.unwrap(), "k", false).await.is_empty());
+}
+
+#[tokio::test]
 async fn the_registry_stays_in_the_namespace_and_needs_no_user() {
     let dir = tempfile::tempdir().unwrap();
     let member = MemberSpec::new(dir.path()).start();

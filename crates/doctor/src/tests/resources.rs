@@ -44,6 +44,24 @@ fn each_resource_is_reported_only_near_its_end() {
     assert_eq!([leases(100_005.0), leases(100_400.0)], ["", "leases-growing m2"]);
 }
 
+/// Under k3s and RKE2, the client port does not serve HTTP.
+#[test]
+fn without_metrics_the_status_shows_a_filling_quota() {
+    let mut evidence = healthy();
+    evidence.probes[1].scrapes.clear();
+    evidence.probes[1].status = Some(Status {
+        id: "2".to_owned(),
+        cluster_id: "c1".to_owned(),
+        leader: "1".to_owned(),
+        database_bytes: 900_000_000,
+        in_use_bytes: 900_000_000,
+        quota_bytes: 1_000_000_000,
+        ..Status::default()
+    });
+    let findings = diagnose(&evidence).findings;
+    assert!(findings.iter().any(|it| it.id == "quota-nearly-full"), "{:?}", found(&evidence));
+}
+
 #[test]
 fn past_events_are_reported_while_they_are_recent() {
     let ago = |seconds: i64| [(NOW_SECONDS - seconds) as f64; 2];

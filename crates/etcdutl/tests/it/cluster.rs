@@ -400,6 +400,18 @@ fn a_rebuilt_directory_keeps_the_hosts_names_and_needs_no_old_ca_key() {
 }
 
 #[test]
+fn no_step_of_a_rotation_needs_the_old_ca_keys() {
+    let workspace = Workspace::initialized();
+    for role in ["client", "peer"] {
+        fs::remove_file(workspace.path(&format!("prod/ca/{role}-1-key.pem"))).unwrap();
+    }
+    for step in ["trust", "switch", "finish"] {
+        workspace.succeed(&format!("rotate-ca {step} --dir=prod"));
+    }
+    assert!(workspace.verifies("prod/ca/peer-2.pem", "prod/hosts/a/peer.pem"));
+}
+
+#[test]
 fn a_cutover_refuses_a_root_that_would_keep_the_leaked_ca_valid() {
     let workspace = Workspace::new();
     let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";

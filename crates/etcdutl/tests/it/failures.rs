@@ -2,7 +2,9 @@
 //! files.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use bolt::{Db, Options};
 use etcdutl::restore::restore;
@@ -150,6 +152,25 @@ fn locked_database_is_refused() {
         names(&data_dir.join("member/snap")),
         ["0000000000000001-0000000000000001.snap", "db"]
     );
+}
+
+#[test]
+fn defrag_waits_for_a_member_that_is_shutting_down() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("3.7.1-restored", dir.path());
+    let data_dir = dir.path().join("3.7.1-restored");
+    let running = Db::open(&disk(), &data_dir.join("member/snap/db"), Options::default()).unwrap();
+    let mut defrag = Command::new(env!("CARGO_BIN_EXE_etcdutl"))
+        .args(["defrag", "--timeout=1m", "--data-dir"])
+        .arg(&data_dir)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut log = BufReader::new(defrag.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let is_waiting = log.any(|line| line.contains("waiting for the database lock"));
+    drop(running);
+    let rest: Vec<String> = log.collect();
+    assert!(defrag.wait().unwrap().success() && is_waiting, "{rest:?}");
 }
 
 fn names(dir: &Path) -> Vec<String> {

@@ -1,7 +1,6 @@
 //! `etcdctl doctor`: its bundles, and what it asks of the endpoints. `tests/suites/doctor` checks the findings.
 
-use std::io;
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Instant;
 
@@ -11,7 +10,7 @@ use testkit::ports::free_port;
 use testkit::requests::http_post;
 use testkit::wait::WAIT_TIMEOUT;
 
-use super::{begin, binary, json, run};
+use super::{begin, binary, forward, json, run};
 
 #[test]
 fn a_bundle_gives_the_same_verdict_and_has_no_secrets() {
@@ -71,18 +70,10 @@ fn load_balancer(members: &[&Member]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let backends: Vec<String> = members.iter().map(|member| member.endpoint.clone()).collect();
-    let forward = |from: &TcpStream, to: &TcpStream| {
-        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-        std::thread::spawn(move || {
-            let _ = io::copy(&mut from, &mut to);
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    };
     std::thread::spawn(move || {
         for (client, backend) in listener.incoming().flatten().zip(backends.iter().cycle()) {
             let Ok(server) = TcpStream::connect(backend) else { continue };
             forward(&client, &server);
-            forward(&server, &client);
         }
     });
     address
@@ -162,6 +153,26 @@ fn several_urls_of_one_server_are_no_finding() {
         doctor.join().unwrap()
     });
     for id in ["servers-share-id", "not-verified"] {
+        assert_eq!(severity(&diagnosis, id), None, "{diagnosis}");
+    }
+}
+
+/// A gRPC proxy lists itself as the only member.
+#[test]
+fn a_grpc_proxy_is_not_taken_for_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberSpec::new(dir.path()).start();
+    let mut spec = MemberSpec::new(dir.path());
+    spec.arguments = Some(vec![
+        "grpc-proxy".to_owned(),
+        "start".to_owned(),
+        format!("--endpoints={}", member.endpoint),
+        format!("--listen-addr=127.0.0.1:{}", spec.client_port),
+        format!("--advertise-client-url=127.0.0.1:{}", spec.client_port),
+    ]);
+    let diagnosis = json(&spec.start(), &["doctor", "--command-timeout=20s"]);
+    assert_eq!(diagnosis["members"][0]["name"], "default", "{diagnosis}");
+    for id in ["quorum-lost", "member-down"] {
         assert_eq!(severity(&diagnosis, id), None, "{diagnosis}");
     }
 }

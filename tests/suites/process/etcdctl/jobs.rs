@@ -4,10 +4,11 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command};
 
 use testkit::cluster::named_spec;
-use testkit::member::{MemberSpec, Signal};
+use testkit::member::{MemberSpec, Signal, etcd_binary};
+use testkit::ports::free_port;
 use testkit::wait::WAIT_TIMEOUT;
 
-use super::{begin, etcdctl, eventually, output};
+use super::{begin, binary, etcdctl, eventually, output};
 
 #[test]
 fn a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock() {
@@ -22,6 +23,23 @@ fn a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock() {
     output(&member, &["del", "job/holder"]);
     let revision = String::from_utf8(waiter.wait_with_output().unwrap().stdout).unwrap();
     assert_eq!(output(&member, &["get", "result", "--rev", revision.trim()]), "result\ndone\n");
+}
+
+/// In `while read host; do etcdctl lock ...; done`, it would consume the rest of the list.
+#[test]
+fn a_job_gets_no_input() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    assert_eq!(output(&member, &["lock", "job", "readlink", "/proc/self/fd/0"]), "/dev/null\n");
+}
+
+#[test]
+fn a_job_that_dies_of_a_signal_gives_status_255() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    let job = begin(&member, &["lock", "job", "--", "sh", "-c", "kill -KILL $$"]);
+    let output = job.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(255), "{output:?}");
 }
 
 #[test]
@@ -189,4 +207,37 @@ fn the_first_copy_fits_a_small_transaction_limit() {
     mirror.kill().unwrap();
     let printed = mirror.wait_with_output();
     assert!(is_copied, "{printed:?}");
+}
+
+/// The kernel discards a signal to process 1 unless that has a handler for it.
+#[test]
+#[ignore = "needs permission to create namespaces"]
+fn needs_mount_process_1_of_a_container_exits_on_sigterm() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = named_spec(dir.path(), 0).start();
+    output(&member, &["put", "key", "value"]);
+    let listen_address = format!("--listen-addr=127.0.0.1:{}", free_port());
+    for (program, arguments, ready) in [
+        (binary(), ["watch", "key", "--rev=1"], "value"),
+        (etcd_binary(), ["gateway", "start", &listen_address], "ready to proxy"),
+    ] {
+        let log_path = dir.path().join(arguments[0]);
+        let log = std::fs::File::create(&log_path).unwrap();
+        let mut container = Command::new("unshare")
+            .args(["--pid", "--fork", "--kill-child"])
+            .arg(program)
+            .args(arguments)
+            .arg(format!("--endpoints={}", member.endpoint))
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .spawn()
+            .unwrap();
+        let is_ready = eventually(|| std::fs::read_to_string(&log_path).unwrap().contains(ready));
+        let process = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", container.id())).unwrap();
+        Command::new("kill").arg(process.trim()).status().unwrap();
+        let has_exited = eventually(|| container.try_wait().unwrap().is_some());
+        container.kill().unwrap();
+        container.wait().unwrap();
+        assert!(is_ready && has_exited, "{arguments:?}: {:?}", std::fs::read_to_string(&log_path));
+    }
 }

@@ -1,5 +1,6 @@
 //! The real `etcdctl` against real members. `crates/etcdctl/tests/process.rs` has the tests that need no member.
 
+mod connections;
 mod doctor;
 mod golden;
 mod jobs;
@@ -10,6 +11,7 @@ mod snapshots;
 mod text;
 mod top;
 
+use std::net::{Shutdown, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -64,4 +66,15 @@ fn eventually(mut condition: impl FnMut() -> bool) -> bool {
         std::thread::sleep(Duration::from_millis(20));
     }
     false
+}
+
+/// Copies between two connections in the background, until one closes.
+fn forward(client: &TcpStream, server: &TcpStream) {
+    for (from, to) in [(client, server), (server, client)] {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        std::thread::spawn(move || {
+            let _ = std::io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    }
 }

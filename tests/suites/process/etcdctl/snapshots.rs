@@ -1,10 +1,11 @@
 //! `etcdctl snapshot save` and `snapshot import`.
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::process::{Child, Command};
 
 use testkit::member::{MemberSpec, Signal};
 
-use super::begin;
+use super::{begin, run};
 
 fn handles_sigterm(process: &Child) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
@@ -33,6 +34,24 @@ fn an_unfinished_snapshot_leaves_the_earlier_file_and_no_other() {
         assert!(!saving.wait().unwrap().success());
         assert_eq!((count_files(), std::fs::read(&file).unwrap()), (1, b"earlier".to_vec()));
     }
+}
+
+#[test]
+fn a_snapshot_replaces_only_a_regular_file() {
+    let (member_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let member = MemberSpec::new(member_dir.path()).start();
+    let (status, error) = run(&member, &["snapshot", "save", &format!("{}/", dir.path().display())]);
+    assert!(status != Some(0) && error.contains("is a directory"), "{error}");
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+
+    // Any user can create a pipe, so it stands for a device such as /dev/null.
+    let pipe = dir.path().join("pipe");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    let path = pipe.clone();
+    let reader = std::thread::spawn(move || std::fs::read(path).unwrap());
+    assert_eq!(run(&member, &["snapshot", "save", pipe.to_str().unwrap()]).0, Some(0));
+    assert!(pipe.metadata().unwrap().file_type().is_fifo());
+    assert!(!reader.join().unwrap().is_empty());
 }
 
 #[test]

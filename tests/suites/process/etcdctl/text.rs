@@ -1,22 +1,49 @@
 //! The input and output of `etcdctl`, where the golden file does not cover them.
 
 use std::io::Write as _;
+use std::process::Output;
 
 use serde_json::Value;
-use testkit::member::MemberSpec;
+use testkit::member::{Member, MemberSpec};
 
-use super::begin;
+use super::{begin, output};
+
+fn with_input(member: &Member, arguments: &[&str], input: &[u8]) -> Output {
+    let mut child = begin(member, arguments);
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    child.wait_with_output().unwrap()
+}
 
 #[test]
 fn explains_a_mistyped_operator() {
     let dir = tempfile::tempdir().unwrap();
     let member = &MemberSpec::new(dir.path()).start();
-    let mut child = begin(member, &["txn"]);
-    child.stdin.take().unwrap().write_all(b"value(\"k\") == \"v\"\n\n\n\n").unwrap();
-    let output = child.wait_with_output().unwrap();
+    let output = with_input(member, &["txn"], b"value(\"k\") == \"v\"\n\n\n\n");
     assert!(
         output.status.code() == Some(2) && output.stderr.starts_with(b"Error: malformed comparison"),
         "{output:?}"
+    );
+}
+
+#[test]
+fn a_txn_may_have_a_byte_order_mark_and_values_in_any_encoding() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    let txn = with_input(member, &["txn"], b"\xef\xbb\xbfmod(\"k\") = \"0\"\n\nput k caf\xe9\n\n\n");
+    assert!(txn.status.success(), "{txn:?}");
+    assert_eq!(with_input(member, &["get", "k"], b"").stdout, b"k\ncaf\xe9\n");
+}
+
+#[test]
+fn spaces_around_a_typed_password_are_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).with(&["--bcrypt-cost=4"]).start();
+    with_input(member, &["user", "add", "root"], b" secret \n secret \n");
+    output(member, &["user", "grant-role", "root", "root"]);
+    assert!(output(member, &["auth", "enable"]).contains("Authentication Enabled"));
+    assert_eq!(
+        output(member, &["--user=root:secret", "--dial-timeout=20s", "put", "k", "v"]),
+        "OK\n"
     );
 }
 
