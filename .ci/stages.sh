@@ -49,6 +49,11 @@ from_conda() { # NAME
   command -v "$1" || micromamba create --quiet --yes --prefix "$cache/$1" --channel conda-forge "$1"
 }
 
+# Runs one file of tests/lab/scenarios.
+scenarios() { # GROUP TIER [OPTION...]
+  timeout 3300 "$tool/faults" run --bin "$bin" --clients "$cache/clients" --group "$1" --tier "$2" "${@:3}"
+}
+
 # Lints
 
 stage format quick test "rustfmt" "" "" "cargo"
@@ -88,7 +93,7 @@ stage_api() { tests/suites/api/selftest && CARGO_TARGET_DIR=$cache/check tests/s
 
 stage go-tools default build "the test commands that are written in Go" "" "" "go"
 stage_go_tools() {
-  go -C tests build -o "$tool/" ./bench ./harness/cluster ./suites/{doctor,failover,gray,shadow}
+  go -C tests build -o "$tool/" ./bench ./harness/cluster ./suites/{interop/peers,shadow}
   go -C tests test ./bench
 }
 
@@ -114,7 +119,7 @@ stage_etcd37() { tests/harness/reference/build "$cache/etcd-3.7"; }
 
 # With --workspace, these reuse the crates of `cargo run`. With --package, they would select other features.
 # This precedes test-build, so that it replaces no binary while a Rust test runs.
-stage tools default build "the simulator, the fuzzer, the fault injector and etcd-client's users" "" "" "$rust protoc"
+stage tools default build "the simulator, the fuzzer, the lab and etcd-client's users" "" "" "$rust protoc"
 stage_tools() {
   mkdir -p "$tool"
   cargo build --locked --bin=etcd
@@ -137,9 +142,9 @@ stage_test_build() {
   install -D "$executable" "$tool/integration"
 }
 
-stage client-libraries default idle "the differential test, and its clients in Java, Python and Node" "go-tools" "root mount netns tun" \
+stage client-libraries default idle "the lab's clients in Go, Java, Python and Node" "go-tools" "root mount netns tun" \
   "go python3 node npm javac mvn"
-stage_client_libraries() { tests/suites/differential/run "$cache/differential" --install; }
+stage_client_libraries() { tests/lab/clients/install "$cache/clients" clientv3 etcdctl python node jetcd; }
 
 # Rust tests
 
@@ -155,7 +160,7 @@ stage_long_tests() { RUST_TEST_THREADS=$test_threads filtered_tests --tests --no
 stage sim-tests default spare "the simulator's tests that are marked as long" "test-build" "" ""
 stage_sim_tests() { "$tool/integration" --ignored sim:: | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
 
-stage faults-tests default build "the fault injector's own tests" "tools" "" "$rust"
+stage faults-tests default build "the lab's own tests, and that every scenario has a stage" "tools" "" "$rust"
 stage_faults_tests() { filtered_tests --workspace --exclude=xtask --bin=faults; }
 
 # Early in its lane, because it is one of the longest.
@@ -169,13 +174,11 @@ stage_bench() {
     nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
 }
 
-stage faults default test "fault injection, also in the production profile" "binaries tools" "root mount netns tun" "ip"
+stage faults default test "histories under single faults, also in mixed clusters" "binaries tools etcd35 etcd37" \
+  "root mount netns tun loop" "ip mkfs.ext4"
 stage_faults() {
-  # The full set is --faults all --rounds 100.
-  "$tool/faults" --etcd "$bin/etcd" --tls --members ours,ours,ours --faults smoke --rounds 2
-  "$tool/faults" --etcd "$bin/etcd" --faults cut-link,large-from-leader --rounds 1
-  "$tool/faults" --etcd "$bin/etcd" --faults damage --rounds 4 --workers 2
-  "$tool/faults" --etcd "$bin/etcd" --tls --production --faults kill-leader,kill-follower --rounds 10
+  scenarios faults default --etcd "$go37" --etcd35 "$go35" --parallel 2
+  [[ $tier != release ]] || scenarios faults release
 }
 
 stage monitoring default test "alerts and dashboard on a real Prometheus" "tools go-tools" "root netns" "python3 prometheus ip"
@@ -309,12 +312,12 @@ stage_interop() {
   tests/suites/interop/etcdctl "$bin" "$go35"
 }
 
-stage encodings default test "non-canonical requests in mixed clusters" "binaries go-tools etcd35 etcd36" "offline" ""
+stage encodings default test "non-canonical requests and fenced proposals in mixed clusters" "binaries go-tools etcd35 etcd36 etcd37" \
+  "offline" ""
 stage_encodings() {
-  local reference
-  for reference in "$go35" "$go36"; do
-    timeout 200 "$tool/failover" -members "$bin/etcd,$bin/etcd,$reference/etcd" -rtt 0 -rounds 3 encodings
-  done
+  local dir
+  for dir in "$go35" "$go36"; do timeout 200 "$tool/peers" encodings "$bin/etcd" "$bin/etcd" "$dir/etcd"; done
+  for dir in "$bin" "$go37"; do timeout 200 "$tool/peers" fence "$dir/etcd" "$dir/etcd" "$dir/etcd"; done
 }
 
 stage manual default test "the commands of the manual; the Kubernetes manifest" "binaries packages" "root mount netns" \
@@ -358,51 +361,16 @@ stage_migrate() { timeout 600 tests/suites/handbook/migrate "$bin" "$go35" "$too
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
 stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
 
-stage faults-mixed default test "fault injection in mixed clusters" "binaries tools etcd35 etcd37" "root mount netns tun" "ip"
-stage_faults_mixed() {
-  local reference
-  for reference in "$go35" "$go37"; do
-    # In three rounds, each member leads once.
-    "$tool/faults" --etcd "$bin/etcd" --go "$reference/etcd" --tls --members ours,go,ours --faults kill-either --rotate-leader --rounds 3
-  done
-}
-
-stage failover default alone "failover with etcd's Go client, also in a mixed cluster" "binaries go-tools etcd37" "" ""
-stage_failover() {
-  local ours=$bin/etcd,$bin/etcd,$bin/etcd
-  timeout 200 "$tool/failover" -members "$ours" -tls -faults kill,freeze -rounds 2 -strict gap
-  timeout 200 "$tool/failover" -members "$ours" -rounds 12 stable
-  timeout 200 "$tool/failover" -members "$ours" fence
-  timeout 200 "$tool/failover" -members "$go37/etcd,$go37/etcd,$go37/etcd" fence
-  timeout 200 "$tool/failover" -members "$bin/etcd,$bin/etcd,$go37/etcd" -faults kill,freeze,partition -rounds 6 once
-}
-
-stage gray default alone "members that half work, with etcd's Go client" "binaries tools go-tools" "root mount netns tun" "ip"
-stage_gray() {
-  local ours=$bin/etcd,$bin/etcd,$bin/etcd pid pids=()
-  local gray=(timeout 300 "$tool/gray" -faults "$tool/faults" -strict -grace 10s -duration 3s)
-  "${gray[@]}" -members "$ours" link isolated hung-disk & pids+=($!)
-  "${gray[@]}" -members "$ours" -tls large-in leader-large-out leader-hung-disk & pids+=($!)
-  "${gray[@]}" -members "$ours,$bin/etcd,$bin/etcd" isolated-in large-out & pids+=($!)
-  for pid in "${pids[@]}"; do wait "$pid"; done
-}
-
-stage differential default alone "short faults harm no client more than on etcd" "binaries tools client-libraries etcd37" \
+stage harm default alone "failover, members that half work, and hiccups compared with etcd" "binaries tools client-libraries etcd37" \
   "root mount netns tun" "nginx haproxy ip"
-stage_differential() {
-  # etcd fails nothing in these faults. In even the shortest partition, it sometimes fails a read.
-  PATH=$PATH:/usr/sbin "$cache/differential/differential" -installed "$cache/differential" -faults "$tool/faults" \
-    -ours "$bin/etcd" -etcd "$go37/etcd" -strict -parallel 4 pause-2s pause-3s
-}
+stage_harm() { scenarios harm default --etcd "$go37"; }
 
-stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries go-tools etcd37" "root ptrace cgroup" \
-  "strace faketime"
+stage doctor default alone "etcdctl doctor on clusters with injected faults" "binaries tools etcd37" "root mount netns tun cgroup" "ip faketime"
 stage_doctor() {
-  local ours=$bin
+  local options=(--etcd "$go37" --faketime /usr/lib/*/faketime/libfaketimeMT.so.1)
   # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
-  [[ $tier != release ]] || ours=$PWD/target/dist
-  timeout 900 "$tool/doctor" -ours "$ours" -go "$go37" -quick -parallel 6
-  timeout 200 "$tool/doctor" -ours "$ours" -go "$go37" -quick -on-etcd slow-disk one-way-link dead-member unequal-flags
+  [[ $tier != release ]] || options+=(--bin target/dist --set runs=3)
+  scenarios doctor default "${options[@]}"
 }
 
 stage endurance default alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
@@ -414,9 +382,8 @@ stage_endurance() {
     if commit=$(git rev-parse HEAD 2>/dev/null); then seed=$((16#${commit:0:8})); else seed=$SRANDOM; fi
   fi
   echo "to repeat this schedule: QUORATE_SEED=$seed .ci/run $([[ $tier != release ]] || echo "release ")endurance"
-  # Window 2 is about healing, and 1 and 3 mix all faults. The rate is what the unoptimized harness can check.
-  timeout 1200 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --seed "$seed" --from-window $((seed % 3 + 1)) --windows 1 \
-    --window 135 --rate 600
+  # Window 2 is about healing, and 1 and 3 mix all faults.
+  scenarios endurance default --etcd "$go37" --seed "$seed" --set random.from-window=$((seed % 3 + 1))
 }
 
 stage chart default test "the Helm chart renders, and refuses wrong values" "" "helm" "python3 openssl"
@@ -469,10 +436,14 @@ stage_upgrade_files() {
 
 stage endurance-long release alone "five members from the previous release, with a new seed" "binaries tools etcd37 previous" \
   "root mount netns tun loop" "ip mkfs.ext4"
-stage_endurance_long() {
-  timeout 3000 "$tool/faults" endurance --bin "$bin" --etcd "$go37" --previous "$cache/previous/target/debug" --members 5 \
-    --seed "$SRANDOM" --minutes 30 --rate 600
-}
+stage_endurance_long() { scenarios endurance release --etcd "$go37" --previous "$cache/previous/target/debug" --seed "$SRANDOM"; }
+
+stage harm-long release alone "all faults under all clients, compared with etcd" "binaries tools client-libraries etcd37" \
+  "root mount netns tun" "nginx haproxy ip"
+stage_harm_long() { scenarios harm release --etcd "$go37"; }
+
+stage calm release alone "no member acts on a condition that all share" "binaries tools client-libraries" "root mount netns tun" "ip"
+stage_calm() { scenarios calm release --parallel 1; }
 
 stage guided-build release build "the fuzzer with coverage counters" "" "" "$rust"
 stage_guided_build() { fuzz/guided list; }
@@ -510,6 +481,9 @@ stage_kubernetes_tests() { tests/suites/kubernetes/run --build "$cache/kubernete
 
 stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries kubernetes-tests" "" "go openssl"
 stage_kubernetes() { tests/suites/kubernetes/run "$bin" "$cache/kubernetes"; }
+
+stage kubernetes-faults release alone "an API server while a member half works" "binaries tools kubernetes-tests" "root mount netns tun" "ip"
+stage_kubernetes_faults() { scenarios kubernetes release --clients "$cache/kubernetes" --parallel 1; }
 
 stage robustness-build release build "etcd's robustness suite, from its Go module" "" "" "go python3"
 stage_robustness_build() { tests/suites/robustness/run --build "$work/failpoints" "$cache/robustness"; }
@@ -564,15 +538,16 @@ stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-packa
 part build binaries
 part checks format lint workflow deny library vet codegen model chart cargo-install
 part rust test long-tests sim-tests faults-tests raft-scripts {shared,mount,loop,strace,ipv6}-tests kills embed sim fuzz
-part clusters bench faults faults-mixed monitoring mixed35 mixed37 trial shadow golden backup interop encodings clients chart-steps
-part timing failover gray differential doctor endurance
+part clusters bench faults monitoring mixed35 mixed37 trial shadow golden backup interop encodings clients chart-steps
+part timing harm calm doctor endurance
+part harm harm-long
 part manual failpoints deb-install notices image manual guides console handbook sites migrate
 part operators advice careless
 part upgrade upgrade upgrade-files endurance-long
 part seeds fresh-seeds fresh-fuzz
 part fuzz fuzz-guided
 part mutants mutants
-part kubernetes kubernetes kubernetes-vet
+part kubernetes kubernetes kubernetes-faults kubernetes-vet
 part robustness robustness
 part arm64 arm64 arm64-tests
 part lab-hosts lab lab-deploy lab-shadow lab-migrate{35,36} lab-operate

@@ -115,7 +115,7 @@ fn documented_flags_exist() {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
             // A flag without a command may belong to any of ours. These pages also have those of Cargo and the test tools.
-            let about_tests = ["CONTRIBUTING.md", "internals/testing.md", "internals/endurance.md"];
+            let about_tests = ["CONTRIBUTING.md", "internals/testing.md"];
             let is_about_tests = about_tests.iter().any(|name| page.ends_with(name));
             if !is_about_tests && let Some(flag) = line.strip_prefix("--") {
                 let flag = flag.split([' ', '=']).next().unwrap_or(flag);
