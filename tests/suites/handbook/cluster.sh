@@ -40,7 +40,7 @@ END
   done
 }
 
-write_all_the_time() { # [URL...]: a client that begins now, by default on the first three hosts; `faults` is the binary of tests/suites/faults
+write_all_the_time() { # [URL...]: a client that begins now, by default on the first three hosts; `faults` is the binary of tests/lab
   (($#)) || set -- https://192.168.1.1{1,2,3}:2379
   # shellcheck disable=SC2154
   coproc writer { exec "$faults" writer --cacert ca.pem --cert client.pem --key client-key.pem "$@" 2>>writer.log; }

@@ -1,4 +1,4 @@
-//! An unfit member, as its clients and probes see it. `tests/suites/gray` covers grpc-go and network faults.
+//! An unfit member, as its clients and probes see it. `tests/lab` covers grpc-go and network faults.
 
 use std::time::Duration;
 

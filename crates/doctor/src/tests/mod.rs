@@ -1,4 +1,4 @@
-//! Rules on constructed evidence. `tests/suites/doctor` injects the faults into real clusters.
+//! Rules on constructed evidence. `tests/lab` injects the faults into real clusters.
 
 mod causes;
 mod peer_ports;

@@ -63,13 +63,18 @@ pub async fn monitor_leader_loss(node: Arc<Node>, election_timeout: Duration) {
     loop {
         tokio::time::sleep(election_timeout).await;
         leaderless_checks = if node.progress().leader() == 0 { leaderless_checks + 1 } else { 0 };
-        let is_recent = |at| node.now() < at + MIN_SILENT_ELECTIONS * election_timeout;
-        let was_just_confirmed = node.progress().current_at().is_some_and(is_recent);
+        let silence = node.progress().current_at().map(|at| node.now().saturating_sub(at));
         // A failover is counted in Raft ticks, which lag on a busy host. Until it ends, new calls are still admitted.
-        if leaderless_checks >= MAX_NO_LEADER_CHECKS && !was_just_confirmed && !node.progress().expects_leader() {
+        if is_leader_lost(leaderless_checks, silence, election_timeout) && !node.progress().expects_leader() {
             node.leadership.lost.notify_waiters();
         }
     }
+}
+
+/// `silence` is the time since a leader last confirmed this member, if one has.
+fn is_leader_lost(leaderless_checks: u32, silence: Option<Duration>, election_timeout: Duration) -> bool {
+    let is_long = |silence| silence >= MIN_SILENT_ELECTIONS * election_timeout;
+    leaderless_checks >= MAX_NO_LEADER_CHECKS && silence.is_none_or(is_long)
 }
 
 impl Node {
@@ -230,5 +235,12 @@ mod tests {
         let leadership = Leadership::default();
         leadership.notify_elected();
         leadership.wait_elected().await;
+    }
+
+    #[test]
+    fn streams_outlast_a_partition_that_etcd_would_not_notice() {
+        let is_lost =
+            |checks, millis| is_leader_lost(checks, Some(Duration::from_millis(millis)), Duration::from_secs(1));
+        assert_eq!([is_lost(3, 3900), is_lost(2, 9000), is_lost(3, 4000)], [false, false, true]);
     }
 }

@@ -1,4 +1,4 @@
-//! The production profile that `tests/bench`, `tests/suites/faults` and `tests/suites/kubernetes` share: network delay, slow fsyncs and
+//! The production profile that `tests/bench`, `tests/lab` and `tests/suites/kubernetes` share: network delay, slow fsyncs and
 //! a Kubernetes-shaped workload. Callers add three members and mTLS.
 
 pub mod workload;

@@ -1,4 +1,4 @@
-//! `etcdctl doctor`: its bundles, and what it asks of the endpoints. `tests/suites/doctor` checks the findings.
+//! `etcdctl doctor`: its bundles, and what it asks of the endpoints. `tests/lab` checks the findings.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;

@@ -51,6 +51,9 @@ fn replaces_a_member() {
     );
     let listed = begin(&old, &["member", "list"]).wait_with_output().unwrap();
     assert_eq!(listed.stdout.lines().count(), 1, "a dry run adds no member");
+    let id = str::from_utf8(&listed.stdout).unwrap().split(',').next().unwrap();
+    let (_, by_id) = super::run(&old, &["member", "replace", id, "--peer-urls", &peer, "--dry-run"]);
+    assert!(by_id.contains("1. add default as a learner"), "the name is kept: {by_id}");
     let mut waiting = begin(&old, &replace_arguments);
     let lines = BufReader::new(waiting.stdout.take().unwrap()).lines().map(Result::unwrap);
     let setting = |line: &str| Some(line.strip_prefix("ETCD_INITIAL_CLUSTER=")?.trim_matches('"').to_owned());

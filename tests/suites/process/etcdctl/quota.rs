@@ -29,6 +29,17 @@ fn invalid_quota_commands_are_refused() {
 }
 
 #[test]
+fn a_quota_on_the_api_servers_own_keys_gives_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    text(member, "put /other/masterleases/10.0.0.1 lease");
+    for (prefix, warns) in [("/registry/", true), ("/registry/pods/", false), ("/other/", true)] {
+        let (_, output) = text(member, &format!("quota set {prefix} --keys=50"));
+        assert_eq!(output.contains("API servers' own keys"), warns, "{prefix}: {output}");
+    }
+}
+
+#[test]
 fn sizes_take_decimal_and_binary_units() {
     let dir = tempfile::tempdir().unwrap();
     let member = &MemberSpec::new(dir.path()).start();
