@@ -174,10 +174,10 @@ stage_bench() {
     nodes,production,nodes=100,seconds=6,compact=2,ttl=2 outages,tls,nodes=100,seconds=5,compact=10,ttl=10
 }
 
-stage faults default test "histories under single faults, also in mixed clusters" "binaries tools etcd35 etcd37" \
+stage faults default test "histories under single faults, also in mixed clusters and migrations" "binaries tools etcd35 etcd36 etcd37" \
   "root mount netns tun loop" "ip mkfs.ext4"
 stage_faults() {
-  scenarios faults default --etcd "$go37" --etcd35 "$go35" --parallel 2
+  scenarios faults default --etcd "$go37" --etcd36 "$go36" --etcd35 "$go35" --parallel 2
   [[ $tier != release ]] || scenarios faults release
 }
 
@@ -245,12 +245,6 @@ stage_mixed35() { mixed_tests "$go35"; }
 
 stage mixed37 default test "mixed clusters with etcd 3.7" "binaries go-tools etcd37" "offline" "python3 openssl"
 stage_mixed37() { mixed_tests "$go37"; }
-
-stage trial default test "from etcd 3.5 and 3.6 and back, with --max-cluster-version" "binaries go-tools etcd35 etcd36" "offline" "python3"
-stage_trial() {
-  timeout 400 tests/suites/interop/trial "$bin" "$go35"
-  timeout 400 tests/suites/interop/trial "$bin" "$go36"
-}
 
 stage shadow default test "faults of a shadow beside etcd 3.7; in a release, also 3.5 and 3.6" "binaries go-tools etcd35 etcd36 etcd37" "root mount offline" ""
 stage_shadow() {
@@ -355,8 +349,8 @@ stage sites default test "failover, failback and switchover between two sites" "
   "python3 ip jq openssl curl pgrep"
 stage_sites() { timeout 600 tests/suites/handbook/sites "$artifacts" "$tool/faults"; }
 
-stage migrate default test "migration from etcd 3.5 and back" "binaries tools etcd35" "root mount netns" "python3 ip jq openssl"
-stage_migrate() { timeout 600 tests/suites/handbook/migrate "$bin" "$go35" "$tool/faults"; }
+stage migrate default test "migration from etcd 3.5 and back" "packages etcd35" "root mount netns" "python3 ip jq pgrep"
+stage_migrate() { timeout 600 tests/suites/handbook/trial "$artifacts" "$go35"; }
 
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
 stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
@@ -538,7 +532,7 @@ stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-packa
 part build binaries
 part checks format lint workflow deny library vet codegen model chart cargo-install
 part rust test long-tests sim-tests faults-tests raft-scripts {shared,mount,loop,strace,ipv6}-tests kills embed sim fuzz
-part clusters bench faults monitoring mixed35 mixed37 trial shadow golden backup interop encodings clients chart-steps
+part clusters bench faults monitoring mixed35 mixed37 shadow golden backup interop encodings clients chart-steps
 part timing harm calm doctor endurance
 part harm harm-long
 part manual failpoints deb-install notices image manual guides console handbook sites migrate

@@ -15,6 +15,7 @@ Runs scenarios of tests/lab/scenarios, each member in its own network namespace.
 
   --bin DIR           the directory of etcd, etcdctl and etcdutl
   --etcd DIR          the same for etcd 3.7
+  --etcd36 DIR        the same for etcd 3.6
   --etcd35 DIR        the same for etcd 3.5
   --previous DIR      the same for the previous release; a random schedule starts on it, and upgrades
   --faketime LIB      libfaketimeMT.so.1, for clock steps; static binaries ignore it
@@ -35,6 +36,7 @@ Runs scenarios of tests/lab/scenarios, each member in its own network namespace.
 pub struct Paths {
     pub bin: PathBuf,
     pub etcd: Option<PathBuf>,
+    pub etcd36: Option<PathBuf>,
     pub etcd35: Option<PathBuf>,
     pub previous: Option<PathBuf>,
     pub faketime: Option<PathBuf>,
@@ -46,6 +48,7 @@ impl Paths {
         match release {
             Release::Current => Ok(&self.bin),
             Release::Etcd => self.etcd.as_deref().context("it needs --etcd"),
+            Release::Etcd36 => self.etcd36.as_deref().context("it needs --etcd36"),
             Release::Etcd35 => self.etcd35.as_deref().context("it needs --etcd35"),
             Release::Previous => self.previous.as_deref().context("it needs --previous"),
         }
@@ -103,6 +106,7 @@ impl Options {
         match name {
             "--bin" => self.paths.bin = existing()?,
             "--etcd" => self.paths.etcd = Some(existing()?),
+            "--etcd36" => self.paths.etcd36 = Some(existing()?),
             "--etcd35" => self.paths.etcd35 = Some(existing()?),
             "--previous" => self.paths.previous = Some(existing()?),
             "--faketime" => self.paths.faketime = Some(existing()?),

@@ -108,7 +108,7 @@ impl Scenario {
     }
 
     fn validate(&self) -> anyhow::Result<()> {
-        ensure!((3..=7).contains(&self.members.len()), "it needs 3 to 7 members");
+        ensure!((1..=7).contains(&self.members.len()), "it needs 1 to 7 members");
         ensure!(self.runs > 0, "it needs a run");
         ensure!(
             self.schedules.is_empty() == self.random.is_some(),

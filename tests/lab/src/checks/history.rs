@@ -198,7 +198,8 @@ impl Window {
             let hash = site.retry("HashKV", || {
                 site.call(host, async |client| client.with_timeout(Some(READ_TIMEOUT)).hash_kv(&request).await)
             })?;
-            hashes.insert((hash.hash_revision, hash.compact_revision, hash.hash));
+            // etcd 3.5 has no `hash_revision`.
+            hashes.insert((hash.header.unwrap_or_default().revision, hash.compact_revision, hash.hash));
         }
         ensure!(
             hashes.len() == 1,

@@ -74,6 +74,7 @@ catalogue! {
     SwapForEtcd "swap-for-etcd" Procedure(120), "a member runs etcd for a while";
     SwapForPrevious "swap-for-previous" Procedure(240), "a member runs the previous release for a while";
     RollingRestart "rolling-restart" Never, "each member restarts, the given one first";
+    Install "install" Never, "a member restarts as Quorate, or with an AMOUNT of 35 or 36 as that version of etcd";
     Replacement "replacement" Never, "an empty learner replaces a member, and is promoted after the duration";
 
     Wait "wait" Never, "nothing happens";

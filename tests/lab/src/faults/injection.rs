@@ -3,18 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use api::pb::etcdserverpb as pb;
 use sim::cluster::SimRng;
 use testkit::member::Signal;
 use testkit::network::CLIENTS;
 
 use super::catalogue::Kind;
-use super::links;
 use super::schedule::BeforeHealing;
 use super::step::{Aim, Step};
+use super::{links, procedures};
 use crate::clients::history::History;
-use crate::hosts::host::member_spec;
+use crate::hosts::host::{Release, member_spec};
 use crate::hosts::journal::{Effect, Event, Observation, Span, Time};
 use crate::hosts::site::{Claim, OpenSpan, Part, Site};
 
@@ -155,6 +155,7 @@ impl<'a> Injection<'a> {
             Kind::ThrottledCpu => self.throttle_cpu(),
             Kind::BusyCpu => self.occupy_cpus(),
             Kind::RollingRestart => self.restart_each(),
+            Kind::Install => self.install(),
             Kind::Replacement => self.replace_in_place(),
             Kind::CorruptDatabase
             | Kind::CorruptWal
@@ -181,11 +182,23 @@ impl<'a> Injection<'a> {
         let _span = self.begin(Span::new(Effect::None, &[]));
         let hosts = std::iter::successors(Some(self.target()), |host| Some(self.site.member_after(*host)));
         for host in hosts.take(self.targets.len()) {
-            super::procedures::restart(self.site, host, || Ok(()))?;
+            procedures::restart(self.site, host, || Ok(()))?;
             self.site.await_health()?;
             self.site.sleep(Duration::from_secs(2));
         }
         Ok(())
+    }
+
+    fn install(&self) -> anyhow::Result<()> {
+        let release = match self.step.amount {
+            None => Release::Current,
+            Some(35) => Release::Etcd35,
+            Some(36) => Release::Etcd36,
+            Some(other) => bail!("{other} is no version of etcd"),
+        };
+        self.site.trial.paths.of(release)?;
+        let _span = self.begin(Span::new(Effect::None, &[self.target()]));
+        procedures::restart(self.site, self.target(), || procedures::install(self.site, self.target(), release))
     }
 
     fn pause(&self) -> anyhow::Result<()> {

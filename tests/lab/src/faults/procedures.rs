@@ -203,7 +203,7 @@ pub fn restart(site: &Site, host: u8, while_stopped: impl FnOnce() -> anyhow::Re
     while_stopped()
 }
 
-fn install(site: &Site, host: u8, release: Release) -> anyhow::Result<()> {
+pub fn install(site: &Site, host: u8, release: Release) -> anyhow::Result<()> {
     site.host(host).release = release;
     Ok(())
 }

@@ -31,6 +31,7 @@ pub enum Release {
     Previous,
     /// Version 3.7.
     Etcd,
+    Etcd36,
     Etcd35,
 }
 
