@@ -40,7 +40,7 @@ pub struct Scenario {
     pub members: Vec<Release>,
     #[serde(default)]
     pub profile: Profile,
-    /// Variables as `NAME=VALUE`, for `all` members or for one such as `m1`. `$DIR` is the trial's directory.
+    /// Flags, or variables as `NAME=VALUE`, for `all` members or for one such as `m1`. `$DIR` is the trial's directory.
     #[serde(default)]
     pub settings: BTreeMap<String, Vec<String>>,
     /// Each one is a name in `schedules.toml`, or has the steps themselves. It gets a new cluster.

@@ -6,7 +6,7 @@
 #![allow(unsafe_code)] // one ioctl, to attach to a TUN device
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashMap};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -48,12 +48,17 @@ pub struct Link {
     pub max_bytes: Option<usize>,
     /// Packets beyond this rate wait in a queue of [`MAX_QUEUE_TIME`], and are lost if it is full.
     pub bytes_per_second: Option<u32>,
+    /// Each connection has that rate, and a queue without a limit.
+    pub limits_each_connection: bool,
     /// The sender of a TCP packet to this port gets a reset, as from a firewall.
     pub rejected_port: Option<u16>,
 }
 
 /// Packets in flight as (arrival time, sequence number, receiver's index, bytes), the earliest first.
 type Delayed = BinaryHeap<Reverse<(Instant, u64, u8, Vec<u8>)>>;
+
+/// When each queue of one sender will be empty, by the receiver and, for a connection's own queue, by its ports.
+type Queues = HashMap<(usize, Option<Vec<u8>>), Instant>;
 
 struct Router {
     hosts: Vec<u8>,
@@ -130,7 +135,7 @@ impl Router {
     fn read(&self, from: usize) {
         let mut rng = SplitMix(from as u64);
         let mut packet = [0; MTU_BYTES];
-        let mut busy_until = vec![Instant::now(); self.hosts.len()];
+        let mut busy_until = Queues::new();
         while let Ok(size) = (&self.devices[from]).read(&mut packet) {
             let packet = &packet[..size];
             // Forwards only IPv4 packets to known hosts. Byte 19 is the last byte of the destination address.
@@ -138,13 +143,12 @@ impl Router {
                 .then(|| self.hosts.iter().position(|host| *host == packet[19]))
                 .flatten();
             if let Some(to) = to {
-                self.forward(from, to, packet, &mut busy_until[to], &mut rng);
+                self.forward(from, to, packet, &mut busy_until, &mut rng);
             }
         }
     }
 
-    /// `busy_until` is when the link will have sent its queue.
-    fn forward(&self, from: usize, to: usize, packet: &[u8], busy_until: &mut Instant, rng: &mut SplitMix) {
+    fn forward(&self, from: usize, to: usize, packet: &[u8], busy_until: &mut Queues, rng: &mut SplitMix) {
         let mut link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from * self.hosts.len() + to];
         let is_lost = link.is_cut
             || link.max_bytes.is_some_and(|max| packet.len() > max)
@@ -161,8 +165,10 @@ impl Router {
         }
         if let Some(rate) = link.bytes_per_second {
             let now = Instant::now();
+            let ports = packet.get(20..24).filter(|_| link.limits_each_connection).map(<[u8]>::to_vec);
+            let busy_until = busy_until.entry((to, ports)).or_insert(now);
             let queued = busy_until.saturating_duration_since(now);
-            if queued > MAX_QUEUE_TIME {
+            if queued > MAX_QUEUE_TIME && !link.limits_each_connection {
                 return;
             }
             *busy_until = now + queued + Duration::from_secs(packet.len() as u64) / rate;

@@ -15,7 +15,8 @@
 //! ```text
 //! opened [ERROR]
 //! done NUMBER [ERROR]
-//! stream STREAM SOURCE          it watches the key "tick" or "quiet", or observes the "election"
+//! stream STREAM SOURCE          it watches the key "tick" or "quiet", or observes the "election". The name of
+//!                               a watch that requires a leader begins with "leader"
 //! event STREAM NUMBER           the key's version, or the proclaimed value
 //! empty STREAM                  a watch response without events, which it did not ask for
 //! ended STREAM REASON

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use super::routes::Route;
-use super::source::{ELECTION, Source, TICK};
+use super::source::{ELECTION, Source};
 use crate::checks::harm::{Harm, Kind};
 use crate::hosts::journal::Time;
 
@@ -171,7 +171,8 @@ impl Session {
             return;
         };
         for (name, stream) in &self.streams {
-            if stream.source == TICK && !stream.has_ended && stream.position_at(faults.end) < version {
+            // Only a watch that requires a leader leaves a stalled member.
+            if name.starts_with("leader") && !stream.has_ended && stream.position_at(faults.end) < version {
                 self.harm.note_disruption(
                     since_fault(written),
                     format!("the stream {name} waited for the end of the fault"),
@@ -184,6 +185,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clients::source::TICK;
 
     fn at(second: u64) -> Time {
         Time::from_secs(second)

@@ -50,6 +50,7 @@ catalogue! {
     LossyLinks "lossy-links" Fault(3), "its links lose AMOUNT percent; without an amount, they also have delay and jitter";
     SlowLinks "slow-links" Never, "its links delay each packet by AMOUNT milliseconds";
     ThinLinks "thin-links" Fault(3), "its links carry AMOUNT bytes per second";
+    ThinConnections "thin-connections" Never, "the same for each connection, without loss, as through a throttling proxy";
 
     SlowDisk "slow-disk" Fault(4), "each fsync takes AMOUNT milliseconds more";
     HungDisk "hung-disk" Fault(4), "no fsync returns";

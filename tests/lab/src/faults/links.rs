@@ -28,7 +28,9 @@ pub enum Direction {
 
 pub fn shape(kind: Kind) -> Option<Shape> {
     Some(match kind {
-        Kind::Isolate | Kind::LossyLinks | Kind::SlowLinks | Kind::ThinLinks => Shape::AllPeers(Direction::Both),
+        Kind::Isolate | Kind::LossyLinks | Kind::SlowLinks | Kind::ThinLinks | Kind::ThinConnections => {
+            Shape::AllPeers(Direction::Both)
+        }
         Kind::CutIncoming | Kind::LargeIncoming | Kind::RejectIncoming => Shape::AllPeers(Direction::In),
         Kind::CutOutgoing | Kind::LargeOutgoing => Shape::AllPeers(Direction::Out),
         Kind::CutLink | Kind::RejectLink => Shape::OnePeer(Direction::Both),
@@ -104,7 +106,8 @@ impl Injection<'_> {
                 link.delay = Duration::from_millis(self.amount_between(5, 50).into());
                 detail = format!("{:?}", link.delay);
             }
-            Kind::ThinLinks => {
+            Kind::ThinLinks | Kind::ThinConnections => {
+                link.limits_each_connection = self.step.kind == Kind::ThinConnections;
                 let rate = self.step.amount.unwrap_or(self.rng.pick(&[125_000, 500_000, 2_000_000]));
                 link.bytes_per_second = Some(rate);
                 detail = format!("{rate} bytes per second");

@@ -214,8 +214,12 @@ impl Host {
         let given = own.iter().filter_map(|name| scenario.settings.get(name)).flatten();
         let given = given.map(|setting| setting.replace("$DIR", &self.dir.display().to_string()));
         for setting in self.variables(trial).into_iter().chain(given) {
-            let (name, value) = setting.split_once('=').expect("a setting is NAME=VALUE");
-            spec.environment.push((name.to_owned(), value.to_owned()));
+            match setting.split_once('=') {
+                Some((name, value)) if !name.starts_with('-') => {
+                    spec.environment.push((name.to_owned(), value.to_owned()))
+                }
+                _ => spec.arguments.get_or_insert_default().push(setting),
+            }
         }
         spec
     }

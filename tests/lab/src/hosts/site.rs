@@ -306,6 +306,7 @@ impl Site {
                 link.jitter += conditions.jitter;
                 link.loss += conditions.loss;
                 link.rejected_port = link.rejected_port.or(conditions.rejected_port);
+                link.limits_each_connection |= conditions.limits_each_connection;
                 link.max_bytes = link.max_bytes.or(conditions.max_bytes);
                 link.bytes_per_second = link.bytes_per_second.or(conditions.bytes_per_second);
             }
