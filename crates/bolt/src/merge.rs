@@ -23,8 +23,6 @@ pub(crate) struct MergeCursor {
     bucket: Vec<u8>,
     key: Vec<u8>,
     pub done: bool,
-    /// With more free pages, this pass might have merged more.
-    pub lacked_room: bool,
 }
 
 /// Adjacent single-page leaves with the same parent.
@@ -48,7 +46,6 @@ impl WriteTx<'_> {
         while merged < max_pages && examined * tx.page_size() < MAX_READ_BYTES {
             let Some(bucket) = position.bucket(&tx)? else { break };
             let max_leaves = room.min(max_pages.max(8)) as usize;
-            position.lacked_room |= room < max_pages.max(8);
             if max_leaves < 2 {
                 // The commit frees more pages, unless nothing was merged.
                 position.done = merged == 0;

@@ -89,19 +89,10 @@ impl Writer {
         self.merge_cursor = MergeCursor::default();
         self.freelist.packed_end = None;
     }
-
-    /// The merge pass reads the whole file, so it is repeated only if the pages that readers pin could help it.
-    fn pause_reclaim(&mut self) {
-        let merge_cursor = std::mem::take(&mut self.merge_cursor);
-        self.end_reclaim();
-        if !merge_cursor.lacked_room {
-            self.merge_cursor = merge_cursor;
-        }
-    }
 }
 
 impl Db {
-    /// Abandons a defragmentation that is not `done`, or is `held`. The next one examines the whole file again.
+    /// Abandons a defragmentation that is not `done`.
     pub fn end_reclaim(&self) {
         self.writer.lock().end_reclaim();
     }
@@ -129,7 +120,7 @@ impl Db {
         // they would grow the file.
         let freelist = &tx.writer.freelist;
         if freelist.is_held() && freelist.pending_pages() > freelist.free_pages().max(MIN_PINNED_PAGES) {
-            tx.writer.pause_reclaim();
+            tx.writer.end_reclaim();
             return Ok(Reclaimed {
                 done: true,
                 held: true,
@@ -176,14 +167,12 @@ impl Db {
         world::fail::point("defragBeforeRename");
         let truncated = self.truncate_file(&mut writer)?;
         let done = is_packed && truncated < MAX_TRUNCATED_BYTES;
-        let held = done && writer.freelist.is_held();
-        if held {
-            writer.pause_reclaim();
-        } else if done {
+        if done {
             writer.end_reclaim();
         } else {
             writer.plan = Some(plan);
         }
+        let held = done && writer.freelist.is_held();
         Ok(Reclaimed {
             moved,
             truncated,
@@ -202,7 +191,6 @@ impl Db {
             tx.rollback();
         } else if tx.commit_placed(Placement::Lowest { limit, avoid }, &mut |_| {})?.is_none() {
             merge_cursor.done = true;
-            merge_cursor.lacked_room = true;
         }
         let mut writer = self.writer.lock();
         writer.merge_cursor = merge_cursor;

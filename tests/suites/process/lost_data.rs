@@ -108,29 +108,6 @@ async fn a_damaged_member_names_the_next_step() {
     assert_advises("file size too small");
 }
 
-#[tokio::test]
-#[ignore = "needs mount namespaces"]
-async fn needs_mount_the_advice_to_replace_a_member_moves_no_volume() {
-    if !crate::namespaces::enter("", "") {
-        return;
-    }
-    let succeeds = |command: &str| std::process::Command::new("sh").args(["-c", command]).status().unwrap().success();
-    for (path, can_move) in [("member", true), ("member/wal", false), ("member/snap", false)] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster::start(dir.path(), None);
-        cluster.put(2, "key", "value").await;
-        cluster.members[2].take().unwrap().terminate();
-        let data = cluster.specs[2].data.display();
-        assert!(succeeds(&format!("cd '{data}' && rm member/wal/* && mount --bind {path} {path}")));
-        let refusal = refused_start(&cluster, 2);
-        let (_, rest) = refusal.split_once("--dry-run && ").expect(&refusal);
-        let (moves, _) = rest.split_once(" && etcdctl").expect(&refusal);
-        assert_eq!(succeeds(moves), can_move, "{path}: {moves}");
-        assert!(succeeds(&format!("umount '{data}/{path}'")), "{path} has moved");
-        assert!(!can_move || cluster.specs[2].data.join("member.lost/snap/db").exists());
-    }
-}
-
 /// The doctor reads it from their reports.
 #[tokio::test]
 async fn a_damaged_member_tells_the_others_its_next_step() {

@@ -135,17 +135,6 @@ fn a_long_reader_does_not_make_it_use_up_the_free_pages() {
     assert!(!last_step().held && db.size() < 21 << 20);
 }
 
-#[test]
-fn a_reader_restarts_the_merge_pass_only_if_that_lacked_free_pages() {
-    for (deleted, is_restarted) in [(500, false), (20, true)] {
-        let db = fragmented(1_000, |_| 10_000, |n| n < deleted);
-        let _reader = db.begin_read();
-        let last_step = (0..1000).map(|_| db.reclaim(128).unwrap()).find(|step| step.done).unwrap();
-        assert!(last_step.held, "{deleted} deleted");
-        assert_eq!(db.writer.lock().merge_cursor.done, !is_restarted, "{deleted} deleted");
-    }
-}
-
 /// Half of the file is free, but in short runs. Each large value at its end fits into the one long run, but not all do.
 #[test]
 fn large_values_that_compete_for_one_run_do_not_end_it() {

@@ -220,8 +220,6 @@ impl CommitThread {
         world::fail::point("defragBeforeCopy");
         // Pages are free only once their deletion is committed.
         self.commit();
-        // An automatic run may have passed those pages already.
-        self.committer.end_reclaim();
         let mut backoff = Duration::from_millis(5);
         let mut held_since = None;
         let was_held = loop {
@@ -249,7 +247,6 @@ impl CommitThread {
             }
             self.serve_until(inbox, &after(pause))?;
         };
-        self.committer.end_reclaim();
         self.node.committer().was_defrag_held.store(was_held, Ordering::Relaxed);
         self.committer.reserve(0);
         if let Some(defrag) = &mut self.auto_defrag {

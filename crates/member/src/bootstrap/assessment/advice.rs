@@ -124,10 +124,7 @@ impl Overview {
     fn replace_command(&self, disk: &DynDisk) -> String {
         let config = &self.config;
         let lost = shell_path(&unused_path(disk, &config.data_dir.join("member.lost")));
-        let member = shell_path(&config.member_dir());
-        // `member` stays in place. It may be a mount point, and a volume within it would move along, and hide the new
-        // member's files at its next mount. This way, `mv` fails at such a volume.
-        let mut steps = vec![format!("mkdir {lost} && mv {member}/* {lost}")];
+        let mut steps = vec![format!("mv {} {lost}", shell_path(&config.member_dir()))];
         // Its files move, because the directory is usually a mount point.
         if let Some(dir) = config
             .wal_dir

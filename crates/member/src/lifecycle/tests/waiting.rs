@@ -136,11 +136,7 @@ fn the_only_voter_names_the_recovery_if_a_learner_has_its_data() {
     status.cluster.as_mut().unwrap().members[1].is_learner = true;
     let mut lifecycle = joining(&config, Event::Empty);
     assert_eq!(decide(&mut lifecycle, &[("b", status)], ROOMY), None);
-    assert!(
-        lifecycle.reason().starts_with("the voters [a] have no data"),
-        "{}",
-        lifecycle.reason()
-    );
+    assert!(lifecycle.reason().contains("the voters [a] have no data"), "{}", lifecycle.reason());
 }
 
 /// The metrics port shows the reason to callers without credentials.

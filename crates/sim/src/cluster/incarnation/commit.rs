@@ -77,7 +77,6 @@ impl Incarnation {
             let step = self.parts.committer.reclaim(RECLAIM_PAGES).map_err(stop)?;
             self.commit.is_defragmenting = !step.done;
             if step.done {
-                self.parts.committer.end_reclaim();
                 out.reached.push("a database was defragmented");
             }
         }
