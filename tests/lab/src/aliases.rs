@@ -42,6 +42,9 @@ pub fn translate(arguments: &[String]) -> anyhow::Result<Vec<String>> {
     }
     if names.is_empty() {
         run.push(scenario.to_owned());
+        if scenario == "all-clients" {
+            run.extend(["all-endpoints", "shipped-clients"].map(String::from));
+        }
     }
     for name in names {
         run.push(match name {
@@ -83,6 +86,10 @@ fn translate_flag(command: &str, name: &str, value: &str) -> anyhow::Result<Vec<
         (_, "rate" | "rounds" | "runs") => set(name, value),
         (_, "tls" | "passwords") => set("profile", name),
         (_, "clients") => set(name, &list(value)),
+        (_, "grace") => {
+            let seconds = value.trim_end_matches('s');
+            set("checks", &format!(r#"[{{"undisturbed-after":{seconds}}}, "streams-survive"]"#))
+        }
         (_, "installed") => pass("clients", value),
         (_, "save-etcd" | "load-etcd") => pass("control", value),
         // The first names this program, and a violation now always fails the run.

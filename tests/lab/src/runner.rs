@@ -200,7 +200,9 @@ fn run_trials(
 fn run_trial(options: &Options, mut trial: Trial) -> anyhow::Result<Outcome> {
     let (file, began) = (tempfile::NamedTempFile::new()?, std::time::Instant::now());
     trial.outcome_file = file.path().to_owned();
-    let mut command = Command::new(std::env::current_exe()?);
+    // No trial may outlive this process.
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "TERM"]).arg(std::env::current_exe()?);
     command.arg("trial").arg(serde_json::to_string(&trial)?).stderr(Stdio::inherit());
     if trial.scenario.random.is_some() {
         command.stdout(Stdio::inherit());
@@ -219,7 +221,7 @@ fn run_trial(options: &Options, mut trial: Trial) -> anyhow::Result<Outcome> {
         .next();
     let result = problem.map_or("passed", String::as_str);
     writeln!(out, "{trial} ({} s): {result}", began.elapsed().as_secs())?;
-    if outcome.spoiled.is_none() && !outcome.violations.is_empty() {
+    if outcome.spoiled.is_none() && problem.is_some() {
         out.write_all(&output.stdout)?;
         writeln!(out, "to repeat it: {}", trial.command(&options.shared_arguments, &outcome))?;
     }

@@ -20,8 +20,6 @@ use crate::faults::catalogue::Kind;
 use crate::faults::injection::Injection;
 use crate::faults::schedule::{HEALING_TIMEOUT, run_groups};
 use crate::faults::step::Step;
-use crate::hosts::host::Release;
-use crate::hosts::journal::{Effect, Span};
 use crate::hosts::site::Site;
 use crate::options::Paths;
 use crate::scenario::Scenario;
@@ -104,16 +102,13 @@ fn run_schedule(trial: &Trial, dir: &Path) -> anyhow::Result<Outcome> {
     let groups = trial.scenario.groups(&trial.schedule, trial.seed)?;
     let site = Site::open(trial, dir, (1..=trial.scenario.size()).collect())?;
     let mut outcome = Outcome::default();
-    site.run(|| {
-        let others = site
-            .roster()
-            .into_iter()
-            .filter(|host| site.host(*host).release != Release::Current);
-        let _others: Vec<_> = others.map(|host| site.begin(Span::new(Effect::OtherRelease, &[host]))).collect();
-        site.report("the trial", start_and_run(&site, &groups, &mut outcome));
-    });
+    site.run(|| site.report("the trial", start_and_run(&site, &groups, &mut outcome)));
     outcome.violations.extend(site.take_failures());
     outcome.violations.extend(checks::of_journal(&site));
+    // An overloaded machine excuses no crash.
+    if !checks::unexplained_exits(&site).is_empty() {
+        outcome.spoiled = None;
+    }
     print!("{}", site.journal().timeline(Duration::ZERO));
     Ok(outcome)
 }
@@ -166,7 +161,9 @@ fn run_with_clients(
         }
     };
     let counted = sessions.count_harm(run_faults);
-    outcome.spoiled = sessions.overload();
+    if site.scenario().checks.iter().any(Check::judges_clients) {
+        outcome.spoiled = sessions.overload();
+    }
     outcome.harm = counted?;
     outcome
         .violations

@@ -25,6 +25,20 @@ fn only_a_clean_stop_with_real_syncs_keeps_the_page_cache() {
     assert!(!start(&[]).1);
 }
 
+#[tokio::test]
+async fn the_cluster_version_rises_once_its_limit_is_removed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for (flags, expected) in [(&["--max-cluster-version=3.6"][..], "3.6.0"), (&[], "3.7.0")] {
+        let member = MemberSpec::new(dir.path()).with(flags).start();
+        let has_version = async || {
+            let response = testkit::requests::http(&member.endpoint, "GET /version HTTP/1.1").unwrap_or_default();
+            ensure(response.contains(&format!(r#""etcdcluster":"{expected}""#)), "another version")
+        };
+        until(has_version, || member.log_text()).await;
+        assert!(member.terminate().success());
+    }
+}
+
 #[test]
 fn a_crash_keeps_the_page_cache_unless_the_last_writer_did_not_sync() {
     let dir = tempfile::tempdir().expect("a directory");

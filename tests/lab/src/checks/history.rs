@@ -98,12 +98,14 @@ impl Window {
 
     /// Runs the faults under load. Returns when they have ended, and members have healed.
     pub fn run(&mut self, site: &Site, seed: u64, faults: impl FnOnce(&History) -> anyhow::Result<()> + Send) {
+        // A random schedule has the machine to itself.
+        let is_random = site.scenario().random.is_some();
         let config = LoadConfig {
             workers: 6,
             failover_workers: 2,
             bulk_rate: site.scenario().rate / u32::from(site.scenario().size()),
-            pause: Duration::from_millis(20),
-            probe_interval: Duration::from_millis(25),
+            pause: Duration::from_millis(if is_random { 20 } else { 60 }),
+            probe_interval: Duration::from_millis(if is_random { 25 } else { 50 }),
             seed,
         };
         let load = Load::start(&self.endpoints, self.recorder.clone(), config);

@@ -60,14 +60,23 @@ impl Check {
 
 /// The violations that the journal of a finished trial shows.
 pub fn of_journal(site: &Site) -> Vec<String> {
-    let mut journal = site.journal().clone();
     let checks = &site.scenario().checks;
-    let mut violations: Vec<String> = checks.iter().filter_map(|check| leadership::check(check, &journal)).collect();
-    if !checks.contains(&Check::Restraint) {
-        journal
-            .observations
-            .retain(|seen| matches!(seen.event, Event::Crashed(_) | Event::Exited { .. }));
+    let mut violations: Vec<String> = checks
+        .iter()
+        .filter_map(|check| leadership::check(check, &site.journal()))
+        .collect();
+    if checks.contains(&Check::Restraint) {
+        violations.extend(restraint::check(&site.journal(), Time::ZERO, site.now()));
+    } else {
+        violations.extend(unexplained_exits(site));
     }
-    violations.extend(restraint::check(&journal, Time::ZERO, site.now()));
     violations
+}
+
+pub fn unexplained_exits(site: &Site) -> Vec<String> {
+    let mut journal = site.journal().clone();
+    journal
+        .observations
+        .retain(|seen| matches!(seen.event, Event::Crashed(_) | Event::Exited { .. }));
+    restraint::check(&journal, Time::ZERO, site.now())
 }

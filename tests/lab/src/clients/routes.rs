@@ -24,6 +24,8 @@ pub struct Route {
     pub rate: u32,
     pub has_streams: bool,
     pub lease_seconds: u32,
+    /// Its calls need no quorum, so they must work from the beginning of a fault.
+    pub is_local: bool,
 }
 
 /// The members that the client or its proxy knows.
@@ -55,6 +57,7 @@ const fn route(name: &'static str, library: &'static str, reach: Reach, proxy: O
         rate: 3,
         has_streams: true,
         lease_seconds: 10,
+        is_local: false,
     }
 }
 
@@ -77,7 +80,7 @@ const ROUTES: &[Route] = &[
     route("etcdctl", "etcdctl", Reach::All, None),
     // The lease leaves the 7 s after which a stalled member moves keep-alives, although its last renewal was 5 s ago.
     Route { rate: 30, lease_seconds: 15, ..route("clientv3-busy", "clientv3", Reach::All, None) },
-    Route { rate: 10, methods: &["local"], has_streams: false, ..route("local-reads", "clientv3", Reach::Faulty, None) },
+    Route { rate: 10, methods: &["local"], has_streams: false, is_local: true, ..route("local-reads", "clientv3", Reach::Faulty, None) },
     Route { rate: 100, methods: &["put"], has_streams: false, ..route("other-puts", "clientv3", Reach::Others, None) },
     Route { rate: 20, methods: &["check", "renew", "lock", "watch"], ..route("other-locks", "clientv3", Reach::Others, None) },
     Route { rate: 20, ..route("api-server", "api-server", Reach::All, None) },

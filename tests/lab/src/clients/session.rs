@@ -153,13 +153,16 @@ impl Session {
         for call in calls() {
             self.harm.calls += 1;
             let text = format!("{} after {:.1} s", call.method, since_fault(call.start).as_secs_f64());
+            let after = if self.route.is_local {
+                Duration::MAX
+            } else {
+                since_fault(call.start)
+            };
             if !call.error.is_empty() {
                 self.harm.count(Kind::FailedCalls, format!("{text}: {}", call.error));
-                self.harm
-                    .note_disruption(since_fault(call.start), format!("{text}: {}", call.error));
+                self.harm.note_disruption(after, format!("{text}: {}", call.error));
             } else if call.start + MAX_WAIT <= faults.end && call.end > Some(faults.end) {
-                self.harm
-                    .note_disruption(since_fault(call.start), format!("{text} waited for the end of the fault"));
+                self.harm.note_disruption(after, format!("{text} waited for the end of the fault"));
             }
         }
         let mut ends: Vec<Time> = calls().filter(|call| call.error.is_empty()).filter_map(|call| call.end).collect();

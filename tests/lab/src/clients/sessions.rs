@@ -16,7 +16,6 @@ use super::session::Session;
 use super::source::{QUIET, Source, TICK};
 use crate::checks::Check;
 use crate::checks::harm::Harm;
-use crate::faults::procedures::compact;
 use crate::faults::schedule::HEALING_TIMEOUT;
 use crate::hosts::journal::{Effect, Span, Time};
 use crate::hosts::profile::Profile;
@@ -80,7 +79,9 @@ impl<'a> Sessions<'a> {
             })?;
         }
         // A quiet watch then cannot resume from the revision at which it began.
-        compact(site, history, revision)?;
+        history.allow_compaction(revision);
+        let request = pb::CompactionRequest { revision, physical: false };
+        site.call_any(async |client| client.compact(&request).await)?;
 
         let began = site.now();
         this.calling_since = Some(began);
@@ -145,6 +146,14 @@ impl<'a> Sessions<'a> {
         let end = faults.join().expect("no panic")?;
         if site.scenario().has(&Check::NoWorseThanEtcd) {
             self.run_until(|_| site.now() > end + AFTERMATH)?;
+        }
+        // That check has seen the calls work even during the fault.
+        if !site
+            .scenario()
+            .checks
+            .iter()
+            .any(|check| matches!(check, Check::UndisturbedAfter(_)))
+        {
             self.require("work after the fault", |session, _| session.has_worked_since(end))?;
         }
         self.calling_since = None;

@@ -31,9 +31,8 @@ impl Injection<'_> {
         } else {
             ("/sys/fs/cgroup/cpu", "cpu.cfs_quota_us", "2000")
         };
-        // The kernel removes a cgroup's files with it, so its removal needs no recursion.
-        let group = tempfile::Builder::new().prefix("quorate-").tempdir_in(parent)?.keep();
         let pid = site.host(host).pid().context("the member does not run")?.to_string();
+        let group = tempfile::Builder::new().prefix("quorate-").tempdir_in(parent)?.keep();
         let _span = self.begin(Span::new(Effect::Frozen, &[host]));
         let limited = fs::write(group.join(file), limit).and_then(|()| fs::write(group.join("cgroup.procs"), &pid));
         let read = pb::RangeRequest {

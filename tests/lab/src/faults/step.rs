@@ -69,6 +69,7 @@ fn parse_step(text: &str, seed: u64) -> anyhow::Result<Step> {
         step.aim != Aim::All || step.kind.impairs_links(),
         "only a fault of links can hit all members"
     );
+    ensure!(!step.kind.impairs_links() || !step.duration.is_zero(), "{name} needs a duration");
     Ok(step)
 }
 
@@ -110,7 +111,7 @@ mod tests {
                 vec![(Kind::Compact, None, Aim::Any, 0, 0)]
             ]
         );
-        for invalid in ["kill all", "kill 3 s", "kill,", "kill at once"] {
+        for invalid in ["kill all", "kill 3 s", "kill,", "kill at once", "cut-link"] {
             assert!(parse_schedule(invalid, 1).is_err(), "{invalid}");
         }
     }

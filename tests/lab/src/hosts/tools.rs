@@ -169,7 +169,9 @@ impl Site {
             format!("user grant-role {APPLICATION} everything"),
             String::from("auth enable"),
         ];
-        commands.iter().try_for_each(|command| self.etcdctl(command).map(drop))?;
+        for command in &commands {
+            self.retry(command, || unless_done(self.etcdctl(command), &["already exists"]))?;
+        }
         if self.profile() == Profile::Passwords {
             let log_in =
                 |host| self.retry("a login", || self.call(host, async |client| client.login(ROOT, PASSWORD).await));

@@ -34,7 +34,8 @@ fn a_quota_on_the_api_servers_own_keys_gives_a_warning() {
     let member = &MemberSpec::new(dir.path()).start();
     text(member, "put /other/masterleases/10.0.0.1 lease");
     for (prefix, warns) in [("/registry/", true), ("/registry/pods/", false), ("/other/", true)] {
-        let (_, output) = text(member, &format!("quota set {prefix} --keys=50"));
+        let output = begin(member, &["quota", "set", prefix, "--keys=50"]).wait_with_output().unwrap();
+        let output = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.contains("API servers' own keys"), warns, "{prefix}: {output}");
     }
 }
