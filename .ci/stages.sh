@@ -476,6 +476,17 @@ stage_kubernetes_tests() { tests/suites/kubernetes/run --build "$cache/kubernete
 stage kubernetes release alone "a Kubernetes API server, and its storage tests" "binaries kubernetes-tests" "" "go openssl"
 stage_kubernetes() { tests/suites/kubernetes/run "$bin" "$cache/kubernetes"; }
 
+stage kubernetes-soak release alone "an API server through leader kills, a full quota, and ten minutes of load" \
+  "binaries tools kubernetes-tests" "root helm" "go"
+stage_kubernetes_soak() {
+  local run=(tests/suites/kubernetes/run "$bin" "$cache/kubernetes")
+  PATH=$PATH:$cache/kubernetes-client/bin
+  command -v kubectl || from_conda kubernetes-client
+  FAILOVER=1 "${run[@]}"
+  QUOTA=1 "${run[@]}"
+  PRODUCTION=$tool/production "${run[@]}"
+}
+
 stage kubernetes-faults release alone "an API server while a member half works" "binaries tools kubernetes-tests" "root mount netns tun" "ip"
 stage_kubernetes_faults() { scenarios kubernetes release --clients "$cache/kubernetes" --parallel 1; }
 
@@ -541,7 +552,8 @@ part upgrade upgrade upgrade-files endurance-long
 part seeds fresh-seeds fresh-fuzz
 part fuzz fuzz-guided
 part mutants mutants
-part kubernetes kubernetes kubernetes-faults kubernetes-vet
+part kubernetes kubernetes kubernetes-vet
+part kubernetes-faults kubernetes-faults kubernetes-soak
 part robustness robustness
 part arm64 arm64 arm64-tests
 part lab-hosts lab lab-deploy lab-shadow lab-migrate{35,36} lab-operate

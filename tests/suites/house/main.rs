@@ -1,4 +1,4 @@
-//! Checks of the repository itself: crate boundaries, builds, documentation, mutants and the wire contract.
+//! Checks of the repository itself: crate boundaries, builds, documentation, mutants, tiers and the wire contract.
 
 mod boundaries;
 mod contract;
@@ -6,6 +6,7 @@ mod doc_accuracy;
 mod doc_links;
 mod features;
 mod mutants;
+mod tiers;
 
 use std::path::{Path, PathBuf};
 
