@@ -197,19 +197,23 @@ const MAKE_MIRROR: Command<Run> = Command {
     )
 };
 
+const AUTO_COMPACT: Flag = switch("auto-compact", "compact the history after the test");
+const AUTO_DEFRAG: Flag = switch("auto-defrag", "defragment the endpoints after the test");
+const LOAD: Flag = flag(
+    "load",
+    Kind::Text,
+    "s",
+    "workload size: s (small), m (medium), l (large) or xl (extra large)",
+);
+
 const CHECK: Command<Run> = Command {
     group: UTILITY,
     commands: &[
         Command {
             flags: &[
-                switch("auto-compact", "compact the history after the test"),
-                switch("auto-defrag", "defragment the endpoints after the test"),
-                flag(
-                    "load",
-                    Kind::Text,
-                    "s",
-                    "workload size: s (small), m (medium), l (large) or xl (extra large)",
-                ),
+                AUTO_COMPACT,
+                AUTO_DEFRAG,
+                LOAD,
                 flag(
                     "prefix",
                     Kind::Text,
@@ -225,14 +229,9 @@ const CHECK: Command<Run> = Command {
         },
         Command {
             flags: &[
-                switch("auto-compact", "compact the history after the test"),
-                switch("auto-defrag", "defragment the endpoints after the test"),
-                flag(
-                    "load",
-                    Kind::Text,
-                    "s",
-                    "workload size: s (small), m (medium), l (large) or xl (extra large)",
-                ),
+                AUTO_COMPACT,
+                AUTO_DEFRAG,
+                LOAD,
                 flag(
                     "prefix",
                     Kind::Text,

@@ -1,10 +1,10 @@
 //! Output of users, roles and permissions.
 
 use api::pb::authpb::{Permission, permission};
-use api::pb::etcdserverpb::{AuthRoleGetResponse, AuthRoleListResponse, ResponseHeader};
+use api::pb::etcdserverpb::{AuthRoleGetResponse, AuthRoleListResponse};
 use compat::strconv::quote;
 
-use super::{Fields, Printable, impl_printable};
+use super::{Fields, impl_printable};
 
 impl_printable! {
     AuthStatusResponse AuthStatusResponse: false;
@@ -19,38 +19,22 @@ impl_printable! {
     AuthRoleDeleteResponse AuthRoleDeleteResponse: true;
     AuthRoleGrantPermissionResponse AuthRoleGrantPermissionResponse: true;
     AuthRoleRevokePermissionResponse AuthRoleRevokePermissionResponse: true;
+    AuthRoleGetResponse AuthRoleGetResponse: true, role_fields;
+    AuthRoleListResponse AuthRoleListResponse: true, role_list_fields;
 }
 
-impl Printable for AuthRoleGetResponse {
-    const NAME: &'static str = "AuthRoleGetResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        for Permission { perm_type, key, range_end } in &self.perm {
-            let kind = permission::Type::try_from(*perm_type).map_or("UNKNOWN", |kind| kind.as_str_name());
-            // Two spaces, as in etcd's etcdctl.
-            out.plain("PermType", format!(" {kind}"));
-            out.quoted("Key", key);
-            out.quoted("RangeEnd", range_end);
-        }
-        true
+fn role_fields(response: &AuthRoleGetResponse, out: &mut Fields) {
+    for Permission { perm_type, key, range_end } in &response.perm {
+        let kind = permission::Type::try_from(*perm_type).map_or("UNKNOWN", |kind| kind.as_str_name());
+        // Two spaces, as in etcd's etcdctl.
+        out.plain("PermType", format!(" {kind}"));
+        out.quoted("Key", key);
+        out.quoted("RangeEnd", range_end);
     }
 }
 
-impl Printable for AuthRoleListResponse {
-    const NAME: &'static str = "AuthRoleListResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        out.text += "\"Roles\" :";
-        self.roles.iter().for_each(|role| out.text += &format!(" {}", quote(role)));
-        out.text.push('\n');
-        true
-    }
+fn role_list_fields(response: &AuthRoleListResponse, out: &mut Fields) {
+    out.text += "\"Roles\" :";
+    response.roles.iter().for_each(|role| out.text += &format!(" {}", quote(role)));
+    out.text.push('\n');
 }

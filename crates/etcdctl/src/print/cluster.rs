@@ -1,10 +1,10 @@
 //! Output of members, alarms, leadership transfers and downgrades.
 
-use api::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, Member, MemberListResponse, ResponseHeader};
+use api::pb::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, Member, MemberListResponse};
 use compat::{protojson, table};
 use prost::Message as _;
 
-use super::{Fields, Format, Printable, Printer, impl_printable, out};
+use super::{Fields, Format, Printer, impl_printable, out};
 use crate::exit::Exit;
 
 impl_printable! {
@@ -14,6 +14,8 @@ impl_printable! {
     MemberPromoteResponse MemberPromoteResponse: false;
     MoveLeaderResponse MoveLeaderResponse: false;
     DowngradeResponse DowngradeResponse: false;
+    AlarmResponse AlarmResponse: true, alarm_fields;
+    MemberListResponse MemberListResponse: true, member_list_fields;
 }
 
 /// Formats a member ID as etcd does: hexadecimal, without leading zeros.
@@ -30,40 +32,22 @@ fn alarm_name(alarm: i32) -> &'static str {
     AlarmType::try_from(alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name())
 }
 
-impl Printable for AlarmResponse {
-    const NAME: &'static str = "AlarmResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        for alarm in &self.alarms {
-            out.id("MemberID", alarm.member_id);
-            out.plain("AlarmType", alarm_name(alarm.alarm));
-            out.text.push('\n');
-        }
-        true
+fn alarm_fields(response: &AlarmResponse, out: &mut Fields) {
+    for alarm in &response.alarms {
+        out.id("MemberID", alarm.member_id);
+        out.plain("AlarmType", alarm_name(alarm.alarm));
+        out.text.push('\n');
     }
 }
 
-impl Printable for MemberListResponse {
-    const NAME: &'static str = "MemberListResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        for member in &self.members {
-            out.id("ID", member.id);
-            out.quoted("Name", &member.name);
-            member.peer_ur_ls.iter().for_each(|url| out.quoted("PeerURL", url));
-            member.client_ur_ls.iter().for_each(|url| out.quoted("ClientURL", url));
-            out.plain("IsLearner", member.is_learner);
-            out.text.push('\n');
-        }
-        true
+fn member_list_fields(response: &MemberListResponse, out: &mut Fields) {
+    for member in &response.members {
+        out.id("ID", member.id);
+        out.quoted("Name", &member.name);
+        member.peer_ur_ls.iter().for_each(|url| out.quoted("PeerURL", url));
+        member.client_ur_ls.iter().for_each(|url| out.quoted("ClientURL", url));
+        out.plain("IsLearner", member.is_learner);
+        out.text.push('\n');
     }
 }
 

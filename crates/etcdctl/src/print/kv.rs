@@ -1,75 +1,46 @@
 //! Output of key-value responses and watch events.
 
 use api::pb::etcdserverpb::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchResponse, response_op::Response,
+    DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse, WatchResponse, response_op::Response,
 };
 use api::pb::mvccpb::{KeyValue, event::EventType};
 use compat::gojson;
 use prost::Message as _;
 
-use super::{Fields, Format, Printable, Printer, json, out};
+use super::{Fields, Format, Printable, Printer, impl_printable, json, out};
 use crate::exit::Exit;
 
-impl Printable for RangeResponse {
-    const NAME: &'static str = "RangeResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        self.kvs.iter().for_each(|kv| out.kv("", kv));
-        out.plain("More", self.more);
-        out.plain("Count", self.count);
-        true
-    }
+impl_printable! {
+    RangeResponse RangeResponse: true, range_fields;
+    PutResponse PutResponse: true, put_fields;
+    DeleteRangeResponse DeleteRangeResponse: true, delete_fields;
+    TxnResponse TxnResponse: true, txn_fields;
 }
 
-impl Printable for PutResponse {
-    const NAME: &'static str = "PutResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        self.prev_kv.iter().for_each(|kv| out.kv("Prev", kv));
-        true
-    }
+fn range_fields(response: &RangeResponse, out: &mut Fields) {
+    response.kvs.iter().for_each(|kv| out.kv("", kv));
+    out.plain("More", response.more);
+    out.plain("Count", response.count);
 }
 
-impl Printable for DeleteRangeResponse {
-    const NAME: &'static str = "DeleteRangeResponse";
-
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        out.plain("Deleted", self.deleted);
-        self.prev_kvs.iter().for_each(|kv| out.kv("Prev", kv));
-        true
-    }
+fn put_fields(response: &PutResponse, out: &mut Fields) {
+    response.prev_kv.iter().for_each(|kv| out.kv("Prev", kv));
 }
 
-impl Printable for TxnResponse {
-    const NAME: &'static str = "TxnResponse";
+fn delete_fields(response: &DeleteRangeResponse, out: &mut Fields) {
+    out.plain("Deleted", response.deleted);
+    response.prev_kvs.iter().for_each(|kv| out.kv("Prev", kv));
+}
 
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.header.as_ref()
-    }
-
-    fn fields(&self, out: &mut Fields) -> bool {
-        out.plain("Succeeded", self.succeeded);
-        for response in self.responses.iter().filter_map(|op| op.response.as_ref()) {
-            match response {
-                Response::ResponseRange(response) => nested(response, out),
-                Response::ResponsePut(response) => nested(response, out),
-                Response::ResponseDeleteRange(response) => nested(response, out),
-                Response::ResponseTxn(response) => response.enter(|response| nested(response, out)),
-            }
+fn txn_fields(txn: &TxnResponse, out: &mut Fields) {
+    out.plain("Succeeded", txn.succeeded);
+    for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
+        match response {
+            Response::ResponseRange(response) => nested(response, out),
+            Response::ResponsePut(response) => nested(response, out),
+            Response::ResponseDeleteRange(response) => nested(response, out),
+            Response::ResponseTxn(response) => response.enter(|response| nested(response, out)),
         }
-        true
     }
 }
 

@@ -73,19 +73,20 @@ pub trait Printable: Message {
     fn header(&self) -> Option<&ResponseHeader>;
 
     /// Adds what `-w fields` prints after the header. Returns false if the response does not support that format.
-    fn fields(&self, _out: &mut Fields) -> bool {
-        false
-    }
+    fn fields(&self, out: &mut Fields) -> bool;
 }
 
-/// Implements `Printable` for responses without fields of their own. With `true`, `-w fields` prints the header; with
-/// `false`, it is unsupported.
+/// Implements `Printable` for responses. With `true`, `-w fields` prints the header, and then calls the function that
+/// adds the response's own fields, if one is named. With `false`, that format is unsupported.
 macro_rules! impl_printable {
-    ($($name:ident $as:ident: $header:literal;)*) => {
+    ($($name:ident $as:ident: $header:literal $(, $fields:ident)?;)*) => {
         $(impl $crate::print::Printable for api::pb::etcdserverpb::$name {
             const NAME: &'static str = stringify!($as);
             fn header(&self) -> Option<&api::pb::etcdserverpb::ResponseHeader> { self.header.as_ref() }
-            fn fields(&self, _out: &mut $crate::print::Fields) -> bool { $header }
+            fn fields(&self, _out: &mut $crate::print::Fields) -> bool {
+                $($fields(self, _out);)?
+                $header
+            }
         })*
     };
 }
