@@ -17,30 +17,23 @@ use hyper::body::Incoming;
 
 use crate::body::Body;
 use crate::deadlines::Deadlines;
-use crate::hooks::{Connect, Io};
+use crate::hooks::Io;
 use crate::shared::Shared;
 use crate::url::PeerUrl;
 
 /// Maximum size in bytes of the response to a POST or a probe.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// `read` and `write` limit the time without progress, not the total time. `None` disables the limit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timeouts {
-    pub dial: Duration,
-    pub read: Option<Duration>,
-    pub write: Option<Duration>,
-}
-
+/// `idle_timeout` limits the time that a read or a write makes no progress, not the total time. `None` disables it.
 pub(crate) async fn dial(
-    connector: &dyn Connect,
+    shared: &Shared,
     url: &PeerUrl,
-    timeouts: Timeouts,
+    idle_timeout: Option<Duration>,
 ) -> io::Result<Deadlines<Box<dyn Io>>> {
-    let dialled = tokio::time::timeout(timeouts.dial, connector.connect(url)).await;
+    let dialled = tokio::time::timeout(shared.config.timing.dial, shared.connector.connect(url)).await;
     let stream = dialled
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("dial {}: i/o timeout", url.address())))??;
-    Ok(Deadlines::new(stream, timeouts.read, timeouts.write))
+    Ok(Deadlines::new(stream, idle_timeout, idle_timeout))
 }
 
 /// Returns the next chunk of a response body.
@@ -82,16 +75,16 @@ pub(crate) fn request(url: &PeerUrl, method: Method, path: &str) -> http::reques
 /// Sends one request at a time, and reuses its connection while the URL stays the same.
 pub(crate) struct HttpClient {
     shared: Arc<Shared>,
-    timeouts: Timeouts,
+    idle_timeout: Option<Duration>,
     pool: Option<(PeerUrl, Pool<Body>)>,
     has_dialed: Arc<AtomicBool>,
 }
 
 impl HttpClient {
-    pub fn new(shared: Arc<Shared>, timeouts: Timeouts) -> HttpClient {
+    pub fn new(shared: Arc<Shared>, idle_timeout: Option<Duration>) -> HttpClient {
         HttpClient {
             shared,
-            timeouts,
+            idle_timeout,
             pool: None,
             has_dialed: Arc::default(),
         }
@@ -117,12 +110,12 @@ impl HttpClient {
         self.has_dialed.store(false, Ordering::Relaxed);
         self.pool.take_if(|(pool_url, _)| pool_url != url);
         let (_, pool) = self.pool.get_or_insert_with(|| {
-            let (connector, to, timeouts) = (self.shared.connector.clone(), url.clone(), self.timeouts);
+            let (shared, to, idle_timeout) = (self.shared.clone(), url.clone(), self.idle_timeout);
             let has_dialed = self.has_dialed.clone();
             let connect = move || {
                 has_dialed.store(true, Ordering::Relaxed);
-                let (connector, to) = (connector.clone(), to.clone());
-                async move { dial(&*connector, &to, timeouts).await }
+                let (shared, to) = (shared.clone(), to.clone());
+                async move { dial(&shared, &to, idle_timeout).await }
             };
             (url.clone(), Pool::new(1, connect))
         });

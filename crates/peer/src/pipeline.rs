@@ -13,7 +13,7 @@ use tokio::sync::{
 };
 
 use crate::body::Body;
-use crate::client::{self, HttpClient, Timeouts, Unanswered};
+use crate::client::{self, HttpClient, Unanswered};
 use crate::codec::encode_message;
 use crate::reader::precondition_error;
 use crate::shared::{Shared, Task};
@@ -49,19 +49,13 @@ impl Pipeline {
         let queued = Arc::new(Mutex::new(queued));
         let reset = watch::Sender::new(());
         let worker = |_| {
-            let timing = &shared.config.timing;
-            let timeouts = Timeouts {
-                dial: timing.dial,
-                read: Some(timing.post_answer),
-                write: Some(timing.post_answer),
-            };
             let worker = Worker {
                 shared: shared.clone(),
                 peer,
                 urls: urls.clone(),
                 status: status.clone(),
                 queued: queued.clone(),
-                http_client: HttpClient::new(shared.clone(), timeouts),
+                http_client: HttpClient::new(shared.clone(), Some(shared.config.timing.post_answer)),
             };
             Task::spawn(shared, worker.run(reset.subscribe()))
         };

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::body::Body;
-use crate::client::{self, HttpClient, Timeouts};
+use crate::client::{self, HttpClient};
 use crate::hooks::{Level, Value};
 use crate::notes;
 use crate::shared::Shared;
@@ -48,16 +48,11 @@ pub(crate) async fn run(
     mut reset: watch::Receiver<()>,
 ) {
     let timing = &shared.config.timing;
-    let timeouts = Timeouts {
-        dial: timing.dial,
-        read: Some(timing.silence),
-        write: Some(timing.silence),
-    };
     let mut ticks = interval(timing.probe);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
     let mut prober = Prober {
-        http_client: HttpClient::new(shared.clone(), timeouts),
+        http_client: HttpClient::new(shared.clone(), Some(timing.silence)),
         shared,
         peer,
         urls,

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::client::{self, Timeouts};
+use crate::client;
 use crate::codec::{CodecError, Frame, MessageDecoder, MsgAppDecoder, message_len};
 use crate::deadlines::Deadlines;
 use crate::hooks::{Io, Level, Refusal, StreamVerdict, Value};
@@ -150,12 +150,7 @@ impl Reader {
 
     async fn dial(&self, url: &PeerUrl) -> Result<Response, DialError> {
         let timing = &self.shared.config.timing;
-        let timeouts = Timeouts {
-            dial: timing.dial,
-            read: Some(timing.silence),
-            write: Some(timing.silence),
-        };
-        let io = client::dial(&*self.shared.connector, url, timeouts).await?;
+        let io = client::dial(&self.shared, url, Some(timing.silence)).await?;
         let path = format!("/raft/stream/{}/{}", self.kind.path_name(), self.shared.id());
         let mut headers = self.shared.headers.clone();
         headers.insert("host", client::host(url));

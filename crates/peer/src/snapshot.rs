@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{mpsc, watch};
 
 use crate::body::{Body, RequestBody};
-use crate::client::{HttpClient, Timeouts};
+use crate::client::HttpClient;
 use crate::codec::put_stream_message;
 use crate::hooks::{Level, Value};
 use crate::parts::{Parts, PartsReader, PartsSender};
@@ -216,13 +216,8 @@ impl SnapshotSender {
             self.have_parts_failed.store(has_failed, Ordering::Relaxed);
             return sent;
         }
-        let timing = &self.shared.config.timing;
-        let timeouts = Timeouts {
-            dial: timing.dial,
-            read: Some(timing.snapshot_answer),
-            // On a thin link, a full send buffer takes long to accept more.
-            write: Some(timing.snapshot_answer),
-        };
+        // This also limits writes: on a thin link, a full send buffer takes long to accept more.
+        let idle_timeout = Some(self.shared.config.timing.snapshot_answer);
         let mut head = BytesMut::new();
         put_stream_message(&message, &mut head);
         let total = head.len() as u64 + image.size();
@@ -232,7 +227,7 @@ impl SnapshotSender {
         };
         let url = self.urls.pick();
         let request = post_request(&self.shared, &url, "/raft/snapshot", "application/octet-stream", body)?;
-        let mut http_client = HttpClient::new(self.shared.clone(), timeouts);
+        let mut http_client = HttpClient::new(self.shared.clone(), idle_timeout);
         let response = http_client.send(&url, request).await;
         let result = response
             .map_err(PostError::from)

@@ -6,6 +6,7 @@
 
 use api::pb::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use bytes::{BufMut, BytesMut};
+use prost::encoding::{encode_varint, encoded_len_varint};
 
 const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
@@ -26,7 +27,7 @@ pub fn message_len(message: &Message) -> usize {
     let entries: usize = message.entries.iter().map(|entry| field_len(entry_len(entry))).sum();
     let snapshot = snapshot_to_write(message).map_or(0, |snapshot| field_len(snapshot_len(snapshot)));
     let context = message.context.as_ref().map_or(0, |context| field_len(context.len()));
-    scalars.iter().map(|value| 1 + varint_len(*value)).sum::<usize>() + entries + snapshot + context
+    scalars.iter().map(|value| 1 + encoded_len_varint(*value)).sum::<usize>() + entries + snapshot + context
 }
 
 /// Appends the protobuf encoding of `message`, without a length prefix.
@@ -56,9 +57,9 @@ pub fn put_message(message: &Message, out: &mut BytesMut) {
 
 /// The number of bytes that [`put_entry`] writes.
 pub fn entry_len(entry: &Entry) -> usize {
-    3 + varint_len(int_value(entry.r#type.unwrap_or_default()))
-        + varint_len(entry.term())
-        + varint_len(entry.index())
+    3 + encoded_len_varint(int_value(entry.r#type.unwrap_or_default()))
+        + encoded_len_varint(entry.term())
+        + encoded_len_varint(entry.index())
         + entry.data.as_ref().map_or(0, |data| field_len(data.len()))
 }
 
@@ -100,7 +101,7 @@ fn put_snapshot(snapshot: &Snapshot, out: &mut BytesMut) {
 
 fn metadata_len(metadata: &SnapshotMetadata) -> usize {
     let conf_state = conf_state_len(&metadata.conf_state.clone().unwrap_or_default());
-    field_len(conf_state) + 2 + varint_len(metadata.index()) + varint_len(metadata.term())
+    field_len(conf_state) + 2 + encoded_len_varint(metadata.index()) + encoded_len_varint(metadata.term())
 }
 
 /// The ID lists of a ConfState with their field numbers. They are not packed, as in etcd's schema.
@@ -115,7 +116,7 @@ fn id_lists(conf_state: &ConfState) -> [(u8, &[u64]); 4] {
 
 fn conf_state_len(conf_state: &ConfState) -> usize {
     let ids = id_lists(conf_state).into_iter().flat_map(|(_, ids)| ids);
-    ids.map(|id| 1 + varint_len(*id)).sum::<usize>() + 2
+    ids.map(|id| 1 + encoded_len_varint(*id)).sum::<usize>() + 2
 }
 
 fn put_conf_state(conf_state: &ConfState, out: &mut BytesMut) {
@@ -142,30 +143,17 @@ fn wire_type(message: &Message) -> u64 {
 
 /// The size of a length-delimited field. The tag takes one byte, because all field numbers here are below 16.
 fn field_len(content: usize) -> usize {
-    1 + varint_len(content as u64) + content
-}
-
-fn varint_len(value: u64) -> usize {
-    let bits = 64 - (value | 1).leading_zeros() as usize;
-    bits.div_ceil(7)
-}
-
-fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
+    1 + encoded_len_varint(content as u64) + content
 }
 
 fn put_scalar(out: &mut BytesMut, field: u8, value: u64) {
     out.put_u8(field << 3 | VARINT);
-    put_varint(out, value);
+    encode_varint(value, out);
 }
 
 fn put_tag_and_length(out: &mut BytesMut, field: u8, length: usize) {
     out.put_u8(field << 3 | LENGTH);
-    put_varint(out, length as u64);
+    encode_varint(length as u64, out);
 }
 
 #[cfg(test)]
@@ -173,15 +161,6 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use prost::Message as _;
-
-    #[test]
-    fn varint_len_matches_encoding() {
-        for value in [0, 1, 127, 128, 16383, 16384, u64::MAX >> 1, u64::MAX] {
-            let mut out = BytesMut::new();
-            put_varint(&mut out, value);
-            assert_eq!(out.len(), varint_len(value), "{value}");
-        }
-    }
 
     #[test]
     fn fenced_proposal_has_its_own_wire_type() {

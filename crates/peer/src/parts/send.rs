@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{PATH, PROGRESS_PATH, SIZE_HEADER};
 use crate::body::Body;
-use crate::client::{HttpClient, Timeouts, Unanswered};
+use crate::client::{HttpClient, Unanswered};
 use crate::codec::encode_message;
 use crate::hooks::Value;
 use crate::pipeline::{PostError, post_request};
@@ -41,15 +41,12 @@ pub(crate) struct PartsSender<'s> {
 }
 
 fn client(shared: &Arc<Shared>) -> HttpClient {
-    let timing = &shared.config.timing;
-    let (dial, read, write) = (timing.dial, Some(timing.post_answer), Some(timing.post_answer));
-    HttpClient::new(shared.clone(), Timeouts { dial, read, write })
+    HttpClient::new(shared.clone(), Some(shared.config.timing.post_answer))
 }
 
 /// Behind a buffering relay, a part can take any time after its last write. [`PartsSender::stalled`] limits that.
 fn client_without_deadlines(shared: &Arc<Shared>) -> HttpClient {
-    let (dial, read, write) = (shared.config.timing.dial, None, None);
-    HttpClient::new(shared.clone(), Timeouts { dial, read, write })
+    HttpClient::new(shared.clone(), None)
 }
 
 fn refusal(reason: &[u8]) -> PostError {
