@@ -90,6 +90,9 @@ pub struct PeerEndpoints {
     lineage: Option<Lineage>,
 }
 
+/// Both sides are sent. `Err` lets a handler reject a request early with `?`.
+type Handled = Result<Response<Body>, Box<Response<Body>>>;
+
 impl PeerEndpoints {
     pub fn new(member: Arc<dyn PeerMember>) -> PeerEndpoints {
         PeerEndpoints {
@@ -112,43 +115,44 @@ impl PeerEndpoints {
 
     /// Routes a request by its path.
     pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
+        self.route(request).await.unwrap_or_else(|rejection| *rejection)
+    }
+
+    async fn route(&self, request: Request<Body>) -> Handled {
         let (path, method) = (request.uri().path().to_owned(), request.method().clone());
         if self.member.is_shadow() && !SERVED_BY_SHADOW.contains(&path.as_str()) {
-            return response::error(
+            return Err(response::error(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this member is a shadow, and does not serve that",
-            );
+            )
+            .into());
         }
         if let Some(healing) = self.healing.as_ref().filter(|healing| healing.serves(&path)) {
-            return healing.handle(request).await;
+            return Ok(healing.handle(request).await);
         }
         if path == STATUS_PATH
             && let Some(healing) = &self.healing
         {
-            return match require_method(&method, Method::GET, "GET") {
-                Err(rejection) => *rejection,
-                Ok(()) => response::ok("application/protobuf", Body::full(healing.status().await)),
-            };
+            require_method(&method, Method::GET, "GET")?;
+            return Ok(response::ok("application/protobuf", Body::full(healing.status().await)));
         }
         match path.as_str() {
             "/members" => self.members(&method, request.headers().contains_key(RESPONDER)),
-            "/version" => match require_method(&method, Method::GET, "GET") {
-                Err(rejection) => *rejection,
-                Ok(()) => {
-                    let body = version_json_as(&self.member.offered_version(), &self.member.versions());
-                    response::ok("application/json", Body::full(body))
-                }
-            },
+            "/version" => {
+                require_method(&method, Method::GET, "GET")?;
+                let body = version_json_as(&self.member.offered_version(), &self.member.versions());
+                Ok(response::ok("application/json", Body::full(body)))
+            }
             "/downgrade/enabled" => self.downgrade(&method).await,
-            "/members/max-learners" => match require_method(&method, Method::GET, "GET") {
-                Err(rejection) => *rejection,
-                Ok(()) => response::ok("text/plain", Body::full(self.member.max_learners().to_string())),
-            },
-            PREDECESSOR_PATH => match (require_method(&method, Method::GET, "GET"), &self.lineage) {
-                (_, None) => response::not_found(),
-                (Err(rejection), _) => *rejection,
-                (Ok(()), Some(lineage)) => response::ok("application/json", Body::full(Bytes::from(lineage.encode()))),
-            },
+            "/members/max-learners" => {
+                require_method(&method, Method::GET, "GET")?;
+                Ok(response::ok("text/plain", Body::full(self.member.max_learners().to_string())))
+            }
+            PREDECESSOR_PATH => {
+                let lineage = self.lineage.as_ref().ok_or_else(response::not_found)?;
+                require_method(&method, Method::GET, "GET")?;
+                Ok(response::ok("application/json", Body::full(Bytes::from(lineage.encode()))))
+            }
             "/members/hashkv" => self.hash_kv(request).await,
             failed_start::PATH => self.failed_start(request).await,
             "/leases" => self.renew(request).await,
@@ -160,7 +164,7 @@ impl PeerEndpoints {
                     let token = token.map(|token| Bytes::copy_from_slice(token.as_bytes()));
                     self.promote(&method, id, token).await
                 }
-                None => response::not_found(),
+                None => Ok(response::not_found()),
             },
         }
     }
@@ -172,10 +176,8 @@ impl PeerEndpoints {
         response
     }
 
-    fn members(&self, method: &Method, names_responder: bool) -> Response<Body> {
-        if let Err(rejection) = require_method(method, Method::GET, "GET") {
-            return *rejection;
-        }
+    fn members(&self, method: &Method, names_responder: bool) -> Handled {
+        require_method(method, Method::GET, "GET")?;
         let mut response = response::ok("application/json", Body::full(members_json(&self.member.members())));
         if self.healing.as_ref().is_some_and(|healing| healing.is_restored) {
             response.headers_mut().insert(RESTORED, HeaderValue::from_static("true"));
@@ -186,19 +188,17 @@ impl PeerEndpoints {
         if let Some(hash) = self.healing.as_ref().and_then(Healing::own_secret_hash) {
             response.headers_mut().insert(SECRET_HASH, hash);
         }
-        self.with_cluster_id(response)
+        Ok(self.with_cluster_id(response))
     }
 
-    async fn promote(&self, method: &Method, id: &str, token: Option<Bytes>) -> Response<Body> {
-        if let Err(rejection) = require_method(method, Method::POST, "POST") {
-            return *rejection;
-        }
+    async fn promote(&self, method: &Method, id: &str, token: Option<Bytes>) -> Handled {
+        require_method(method, Method::POST, "POST")?;
         let Ok(number) = id.parse::<u64>() else {
             let text = format!("member {id} not found in cluster");
-            return self.with_cluster_id(response::error(StatusCode::NOT_FOUND, &text));
+            return Ok(self.with_cluster_id(response::error(StatusCode::NOT_FOUND, &text)));
         };
         let reject = |status, text| response::error(status, text);
-        self.with_cluster_id(match self.member.promote(MemberId(number), token).await {
+        Ok(self.with_cluster_id(match self.member.promote(MemberId(number), token).await {
             Promotion::Done(members) => response::ok("application/json", Body::full(members_json(&members))),
             Promotion::NotFound => reject(StatusCode::NOT_FOUND, "membership: ID not found"),
             Promotion::NotReady => reject(StatusCode::PRECONDITION_FAILED, api::Error::LearnerNotReady.message()),
@@ -211,80 +211,63 @@ impl PeerEndpoints {
                 *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
                 response
             }
-        })
+        }))
     }
 
-    async fn downgrade(&self, method: &Method) -> Response<Body> {
-        if let Err(rejection) = require_method(method, Method::GET, "GET") {
-            return *rejection;
-        }
-        self.with_cluster_id(match self.member.downgrade_enabled().await {
+    async fn downgrade(&self, method: &Method) -> Handled {
+        require_method(method, Method::GET, "GET")?;
+        Ok(self.with_cluster_id(match self.member.downgrade_enabled().await {
             Ok(enabled) => response::ok("text/plain", Body::full(enabled.to_string())),
             Err(error) => {
                 response::error(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {error}"))
             }
-        })
+        }))
     }
 
-    async fn failed_start(&self, request: Request<Body>) -> Response<Body> {
-        if let Err(rejection) = require_method(request.method(), Method::POST, "POST") {
-            return *rejection;
+    async fn failed_start(&self, request: Request<Body>) -> Handled {
+        require_method(request.method(), Method::POST, "POST")?;
+        let body = read_body(request.into_body(), MAX_FAILURE_BYTES).await?;
+        let failed = FailedStart::decode(body).map_err(|_| malformed())?;
+        if !self.member.record_failed_start(&failed.name, &failed.peer_urls, &failed.reason) {
+            return Err(response::error(StatusCode::CONFLICT, "the sender is not a member").into());
         }
-        match read_body(request.into_body(), MAX_FAILURE_BYTES).await.map(FailedStart::decode) {
-            Err(rejection) => rejection,
-            Ok(Err(_)) => response::error(StatusCode::BAD_REQUEST, "error unmarshalling request"),
-            Ok(Ok(it)) if self.member.record_failed_start(&it.name, &it.peer_urls, &it.reason) => {
-                response::ok("text/plain", Body::full(""))
-            }
-            Ok(Ok(_)) => response::error(StatusCode::CONFLICT, "the sender is not a member"),
-        }
+        Ok(response::ok("text/plain", Body::full("")))
     }
 
-    async fn hash_kv(&self, request: Request<Body>) -> Response<Body> {
+    async fn hash_kv(&self, request: Request<Body>) -> Handled {
         #[derive(Deserialize)]
         struct HashRequest {
             #[serde(default)]
             revision: i64,
         }
-        if let Err(rejection) = require_method(request.method(), Method::GET, "GET") {
-            return *rejection;
-        }
+        require_method(request.method(), Method::GET, "GET")?;
         let cluster_id = request.headers().get(CLUSTER_ID);
         if cluster_id
             .is_some_and(|id| !id.is_empty() && id.as_bytes() != self.member.cluster_id().to_string().as_bytes())
         {
-            return response::error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+            return Err(response::error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch").into());
         }
-        let body = match read_body(request.into_body(), MAX_HASH_BYTES).await {
-            Ok(body) => body,
-            Err(rejection) => return rejection,
-        };
-        let Ok(decoded) = serde_json::from_slice::<HashRequest>(&body) else {
-            return response::error(StatusCode::BAD_REQUEST, "error unmarshalling request");
-        };
-        match self.member.hash_kv(decoded.revision).await {
+        let body = read_body(request.into_body(), MAX_HASH_BYTES).await?;
+        let decoded = serde_json::from_slice::<HashRequest>(&body).map_err(|_| malformed())?;
+        Ok(match self.member.hash_kv(decoded.revision).await {
             Ok(hash) => match serde_json::to_vec(&hash) {
                 Ok(json) => self.with_cluster_id(response::ok("application/json", Body::full(json))),
                 Err(error) => response::error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
             },
             Err(error) => response::error(StatusCode::BAD_REQUEST, &error),
-        }
+        })
     }
 
-    async fn renew(&self, request: Request<Body>) -> Response<Body> {
-        let decoded = match self
+    async fn renew(&self, request: Request<Body>) -> Handled {
+        let decoded = self
             .lease_request(
                 request,
                 |body| pb::LeaseKeepAliveRequest::decode(body).ok(),
                 |decoded| self.member.catch_up_on(vec![LeaseId(decoded.id)]),
             )
-            .await
-        {
-            Ok(decoded) => decoded,
-            Err(rejection) => return rejection,
-        };
+            .await?;
         failpoint("beforeServeHTTPLeaseRenew").await;
-        match self.member.renew(LeaseId(decoded.id)).await {
+        Ok(match self.member.renew(LeaseId(decoded.id)).await {
             Ok(ttl) => protobuf(&pb::LeaseKeepAliveResponse {
                 header: None,
                 id: decoded.id,
@@ -292,49 +275,43 @@ impl PeerEndpoints {
             }),
             Err(LeaseError::NotFound) => response::error(StatusCode::NOT_FOUND, &LeaseError::NotFound.to_string()),
             Err(error) => response::error(StatusCode::BAD_REQUEST, &error.to_string()),
-        }
+        })
     }
 
-    async fn renew_batch(&self, request: Request<Body>) -> Response<Body> {
+    async fn renew_batch(&self, request: Request<Body>) -> Handled {
         let witness = renewals::witness(request.headers());
         // A lease that has to wait for the applier is sent again alone, so that it delays no other.
         let catch_up = |_: &Vec<i64>| match witness {
             Some(witness) => self.member.catch_up_with(witness),
             None => self.member.catch_up_on(Vec::new()),
         };
-        let ids = match self.lease_request(request, renewals::decode, catch_up).await {
-            Ok(ids) => ids,
-            Err(rejection) => return rejection,
-        };
+        let ids = self.lease_request(request, renewals::decode, catch_up).await?;
         failpoint("beforeServeHTTPLeaseRenew").await;
         let renew = |id| self.member.renew_at_once(LeaseId(id)).unwrap_or(renewals::RETRY_SINGLY);
-        response::ok(renewals::CONTENT_TYPE, Body::full(renewals::encode(ids.into_iter().map(renew))))
+        Ok(response::ok(
+            renewals::CONTENT_TYPE,
+            Body::full(renewals::encode(ids.into_iter().map(renew))),
+        ))
     }
 
-    async fn time_to_live(&self, request: Request<Body>) -> Response<Body> {
-        let decoded = match self
+    async fn time_to_live(&self, request: Request<Body>) -> Handled {
+        let decoded = self
             .lease_request(
                 request,
                 |body| leasepb::LeaseInternalRequest::decode(body).ok(),
                 |_| self.member.catch_up(),
             )
-            .await
-        {
-            Ok(decoded) => decoded,
-            Err(rejection) => return rejection,
-        };
+            .await?;
         // etcd's handler panics on an empty request, and its caller sees a closed connection.
-        let Some(decoded) = decoded.lease_time_to_live_request else {
-            return response::error(StatusCode::BAD_REQUEST, "error unmarshalling request");
-        };
+        let decoded = decoded.lease_time_to_live_request.ok_or_else(malformed)?;
         failpoint("beforeLookupWhenForwardLeaseTimeToLive").await;
-        match self.member.time_to_live(LeaseId(decoded.id), decoded.keys) {
+        Ok(match self.member.time_to_live(LeaseId(decoded.id), decoded.keys) {
             Ok(found) => protobuf(&leasepb::LeaseInternalResponse {
                 lease_time_to_live_response: Some(found),
             }),
             Err(LeaseError::NotFound) => response::error(StatusCode::NOT_FOUND, &LeaseError::NotFound.to_string()),
             Err(error) => response::error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-        }
+        })
     }
 
     async fn lease_request<M>(
@@ -342,20 +319,20 @@ impl PeerEndpoints {
         request: Request<Body>,
         decode: fn(&[u8]) -> Option<M>,
         catch_up: impl FnOnce(&M) -> BoxFuture<bool>,
-    ) -> Result<M, Response<Body>> {
+    ) -> Result<M, Box<Response<Body>>> {
         if request.method() != Method::POST {
-            return Err(response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
+            return Err(response::error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed").into());
         }
         let body = read_body(request.into_body(), MAX_LEASE_BYTES).await?;
-        let decoded =
-            decode(&body).ok_or_else(|| response::error(StatusCode::BAD_REQUEST, "error unmarshalling request"))?;
+        let decoded = decode(&body).ok_or_else(malformed)?;
         if catch_up(&decoded).await {
             return Ok(decoded);
         }
         Err(response::error(
             StatusCode::REQUEST_TIMEOUT,
             "waiting for node to catch up its applied index has timed out",
-        ))
+        )
+        .into())
     }
 }
 
@@ -370,6 +347,10 @@ pub fn members_json(members: &[Member]) -> Bytes {
     }
     json.extend_from_slice(b"]\n");
     json.freeze()
+}
+
+fn malformed() -> Response<Body> {
+    response::error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
 fn protobuf(message: &impl Message) -> Response<Body> {
