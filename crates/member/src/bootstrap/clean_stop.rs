@@ -63,10 +63,7 @@ impl CleanStop {
             Ok(true) => self.disk.remove_file(&self.path),
             other => other.map(drop),
         };
-        removed.map_err(|error| super::OpenError::Disk {
-            path: self.path.clone(),
-            error,
-        })
+        removed.map_err(super::OpenError::disk(&self.path))
     }
 
     /// Earlier segments were synced before the last one was created, and are never written again.

@@ -53,10 +53,7 @@ pub(super) fn finish_install(file: &DatabaseFile, index: u64, notes: &mut Vec<No
 }
 
 pub(super) fn exists(disk: &DynDisk, path: &Path) -> Result<bool, OpenError> {
-    disk.exists(path).map_err(|error| OpenError::Disk {
-        path: path.to_path_buf(),
-        error,
-    })
+    disk.exists(path).map_err(OpenError::disk(path))
 }
 
 /// Whether the file exists and is not empty. A crash can leave an empty file before the first write.
@@ -65,10 +62,7 @@ pub(super) fn is_nonempty(disk: &DynDisk, path: &Path) -> Result<bool, OpenError
         return Ok(false);
     }
     let file = disk.open(path, OpenMode::Read);
-    let len = file.and_then(|file| file.len()).map_err(|error| OpenError::Disk {
-        path: path.to_path_buf(),
-        error,
-    })?;
+    let len = file.and_then(|file| file.len()).map_err(OpenError::disk(path))?;
     Ok(len > 0)
 }
 

@@ -160,6 +160,16 @@ pub enum OpenError {
     Lost(Evidence, String),
 }
 
+impl OpenError {
+    /// Wraps the failure of an operation on `path`.
+    fn disk(path: &Path) -> impl Fn(std::io::Error) -> OpenError + Copy {
+        move |error| OpenError::Disk {
+            path: path.to_owned(),
+            error,
+        }
+    }
+}
+
 impl From<UnsupportedDatabase> for OpenError {
     fn from(unfit: UnsupportedDatabase) -> OpenError {
         match unfit {
@@ -442,11 +452,8 @@ pub fn is_empty(disk: &DynDisk, config: &Config) -> Result<bool, OpenError> {
 }
 
 fn prepare_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
-    let disk_error = |path: PathBuf| move |error| OpenError::Disk { path, error };
     let proxy = config.data_dir.join("proxy");
-    if disk.exists(&proxy).unwrap_or(false)
-        && disk.exists(&config.member_dir()).map_err(disk_error(config.member_dir()))?
-    {
+    if disk.exists(&proxy).unwrap_or(false) && disk.exists(&config.member_dir()).map_err(config.disk_error())? {
         return refuse(format!(
             "invalid datadir: both member and proxy directory exist. {} is left over from the v2 proxy of etcd 3.5: \
              remove it",
@@ -480,10 +487,7 @@ fn sync_dirs(disk: &DynDisk, config: &Config) -> Result<(), OpenError> {
             // Directories above the data directory normally existed before, and their file system may not support the
             // sync.
             if path.starts_with(&config.data_dir) || path == wal_dir {
-                synced.map_err(|error| OpenError::Disk {
-                    path: path.to_path_buf(),
-                    error,
-                })?;
+                synced.map_err(OpenError::disk(path))?;
             }
         }
     }

@@ -67,10 +67,7 @@ impl RestoredCluster {
         snapshot.write_file(disk, &config.snap_dir(), &mut |_| {})?;
         let unfinished = unfinished_log(&wal_dir);
         self.write_wal(disk, config, &unfinished, &snapshot)?;
-        disk.rename(&unfinished, &wal_dir).map_err(|error| OpenError::Disk {
-            path: wal_dir.clone(),
-            error,
-        })?;
+        disk.rename(&unfinished, &wal_dir).map_err(OpenError::disk(&wal_dir))?;
         sync_dirs(disk, config)
     }
 
@@ -91,10 +88,7 @@ impl RestoredCluster {
             disk.sync_dir(&wal_dir)?;
             disk.remove_dir_all(&unfinished)
         };
-        replace().map_err(|error| OpenError::Disk {
-            path: wal_dir.clone(),
-            error,
-        })
+        replace().map_err(OpenError::disk(&wal_dir))
     }
 
     fn disk_snapshot(&self) -> DiskSnapshot {

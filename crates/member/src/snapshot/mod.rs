@@ -27,6 +27,15 @@ pub use send::{Outgoing, SendError};
 /// Begins the `context` of a MsgSnap that carries the image's [`backend::Digest`]. Raft ignores that field.
 const DIGEST_PREFIX: &[u8] = b"quorate-digest-1";
 
+fn wal_record(snapshot: &raftpb::Snapshot) -> walpb::Snapshot {
+    let metadata = snapshot.metadata.clone().unwrap_or_default();
+    walpb::Snapshot {
+        index: metadata.index,
+        term: metadata.term,
+        conf_state: metadata.conf_state,
+    }
+}
+
 /// A disk snapshot that is due. The driver commits the database, calls [`DiskSnapshot::write_file`], and then reports
 /// `Input::SnapshotSaved(record())`.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,12 +68,7 @@ impl DiskSnapshot {
 
     /// The snapshot's WAL record.
     pub fn record(&self) -> walpb::Snapshot {
-        let metadata = self.snapshot.metadata.clone().unwrap_or_default();
-        walpb::Snapshot {
-            index: metadata.index,
-            term: metadata.term,
-            conf_state: metadata.conf_state,
-        }
+        wal_record(&self.snapshot)
     }
 
     /// Writes and syncs the `.snap` file, and deletes received databases with a lower index. The database must already

@@ -160,12 +160,7 @@ impl Incoming {
 
     /// The snapshot's WAL record.
     pub fn record(&self) -> walpb::Snapshot {
-        let metadata = self.snapshot.metadata.clone().unwrap_or_default();
-        walpb::Snapshot {
-            index: metadata.index,
-            term: metadata.term,
-            conf_state: metadata.conf_state,
-        }
+        super::wal_record(&self.snapshot)
     }
 
     /// Makes the snapshot durable: writes the `.snap` file, its WAL record, and then Raft's batch, whose hard state

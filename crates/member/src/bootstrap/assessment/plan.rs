@@ -163,10 +163,7 @@ impl Plan {
         until: u64,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), OpenError> {
-        let failed = |error| OpenError::Disk {
-            path: path.to_owned(),
-            error,
-        };
+        let failed = OpenError::disk(path);
         let to = disk.open(path, OpenMode::CreateNew(0o600)).map_err(failed)?;
         if let Some((source, original)) = self.base.source.locate(disk, &self.owner) {
             let from = source.open(&original, OpenMode::Read).map_err(self.owner.disk_error())?;
