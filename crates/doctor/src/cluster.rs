@@ -61,6 +61,13 @@ pub(crate) struct Cluster<'e> {
     pub shadows: Vec<Member<'e>>,
 }
 
+impl Evidence {
+    /// The probes, without those that another cluster answered.
+    pub(crate) fn own_probes(&self) -> impl Iterator<Item = &Probe> {
+        self.probes.iter().filter(|probe| probe.other_cluster(self).is_none())
+    }
+}
+
 impl Probe {
     /// The member that responded.
     pub fn member_id(&self) -> Option<&str> {
@@ -128,7 +135,7 @@ impl<'e> Member<'e> {
         };
         let is_own = |probe: &&Probe| probe.other_cluster(evidence).is_none();
         let with_id = |probe: &&Probe| probe.member_id() == Some(id);
-        let probes: Vec<_> = evidence.probes.iter().filter(is_own).filter(with_id).collect();
+        let probes: Vec<_> = evidence.own_probes().filter(with_id).collect();
         // A member that has never joined advertises no URL.
         let is_unlisted = info.is_some_and(|info| info.client_urls.is_empty()) && probes.is_empty();
         let may_be_its = |probe: &&Probe| is_unlisted || probe.advertised_by.as_deref() == Some(id);
@@ -137,7 +144,7 @@ impl<'e> Member<'e> {
             .iter()
             .filter(may_be_its)
             .any(|probe| !is_own(&probe) && with_id(&probe));
-        let reads = evidence.probes.iter().filter(is_own).filter_map(|probe| {
+        let reads = evidence.own_probes().filter_map(|probe| {
             let read = probe.reads.last()?;
             (read.member == id || read.member.is_empty() && with_id(&probe) && !probe.is_intermediary()).then_some(read)
         });
@@ -470,11 +477,7 @@ impl<'e> Cluster<'e> {
 
     /// Whether a linearizable read succeeded, which proves that there is a quorum.
     pub fn serves_reads(&self) -> bool {
-        let probes = self
-            .evidence
-            .probes
-            .iter()
-            .filter(|probe| probe.other_cluster(self.evidence).is_none());
+        let probes = self.evidence.own_probes();
         let is_listed = |probe: &&Probe| probe.member_id().is_none_or(|id| self.member(id).is_some());
         probes
             .filter(is_listed)

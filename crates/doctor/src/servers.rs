@@ -62,11 +62,7 @@ impl<'e> Cluster<'e> {
     /// A server publishes its name and its client URLs before it serves clients.
     fn unequal_identities(&self, member: &Member<'e>) -> Option<Differences<'e>> {
         // A load balancer's probe belongs to one member, but has the identities of several.
-        let probes = self
-            .evidence
-            .probes
-            .iter()
-            .filter(|probe| probe.other_cluster(self.evidence).is_none());
+        let probes = self.evidence.own_probes();
         grouped(probes.flat_map(|probe| {
             let own = probe.identities.iter().filter(|identity| identity.id == member.id);
             own.map(move |it| {

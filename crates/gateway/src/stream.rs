@@ -140,7 +140,7 @@ async fn read_requests(
 ) {
     let mut values = gateway::json_scanner(limit);
     let mut ended = false;
-    loop {
+    let status = loop {
         match values.next() {
             Ok(Next::Value(value)) => match gateway::decode_message(value, types.request, limit) {
                 Ok(message) => {
@@ -148,12 +148,7 @@ async fn read_requests(
                         return;
                     }
                 }
-                Err(status) => {
-                    if status.code == api::Code::ResourceExhausted {
-                        let _ = error_sender.send(status);
-                    }
-                    return;
-                }
+                Err(status) => break status,
             },
             Ok(Next::NeedMore) if !ended => {
                 let chunk = tokio::select! {
@@ -169,14 +164,11 @@ async fn read_requests(
                 }
             }
             Ok(Next::NeedMore | Next::End) => return,
-            Err(error) => {
-                let status = gateway::scan_status(&error, limit);
-                if status.code == api::Code::ResourceExhausted {
-                    let _ = error_sender.send(status);
-                }
-                return;
-            }
+            Err(error) => break gateway::scan_status(&error, limit),
         }
+    };
+    if status.code == api::Code::ResourceExhausted {
+        let _ = error_sender.send(status);
     }
 }
 

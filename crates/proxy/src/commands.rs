@@ -35,19 +35,22 @@ pub static ETCD: Command<Run> = Command {
     ..Command::new("etcd", "A distributed, reliable key-value store")
 };
 
+const DISCOVERY_SRV: Flag = Flag::new(
+    "discovery-srv",
+    Kind::Text,
+    "",
+    "Domain whose DNS SRV records list the cluster's client URLs; empty uses --endpoints",
+);
+const DISCOVERY_SRV_NAME: Flag = Flag::new(
+    "discovery-srv-name",
+    Kind::Text,
+    "",
+    "Suffix of the service name in DNS SRV queries; empty means none",
+);
+
 const GATEWAY: &[Flag] = &[
-    Flag::new(
-        "discovery-srv",
-        Kind::Text,
-        "",
-        "Domain whose DNS SRV records list the cluster's client URLs; empty uses --endpoints",
-    ),
-    Flag::new(
-        "discovery-srv-name",
-        Kind::Text,
-        "",
-        "Suffix of the service name in DNS SRV queries; empty means none",
-    ),
+    DISCOVERY_SRV,
+    DISCOVERY_SRV_NAME,
     Flag::new(
         "endpoints",
         Kind::List,
@@ -126,18 +129,8 @@ const PROXY: &[Flag] = &[
         "20s",
         "Timeout for the cluster's response to a keepalive ping",
     ),
-    Flag::new(
-        "discovery-srv",
-        Kind::Text,
-        "",
-        "Domain whose DNS SRV records list the cluster's client URLs; empty uses --endpoints",
-    ),
-    Flag::new(
-        "discovery-srv-name",
-        Kind::Text,
-        "",
-        "Suffix of the service name in DNS SRV queries; empty means none",
-    ),
+    DISCOVERY_SRV,
+    DISCOVERY_SRV_NAME,
     Flag::new(
         "enable-pprof",
         Kind::Bool,
