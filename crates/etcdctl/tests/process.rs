@@ -22,7 +22,12 @@ fn silent_port() -> TcpListener {
 
 fn etcdctl(endpoint: &TcpListener) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
-    command.env_clear().arg(format!("--endpoints={}", endpoint.local_addr().unwrap()));
+    // The test tools' own variables stay.
+    let kept = std::env::vars().filter(|(name, _)| name.starts_with("QUORATE_"));
+    command
+        .env_clear()
+        .envs(kept)
+        .arg(format!("--endpoints={}", endpoint.local_addr().unwrap()));
     command
 }
 

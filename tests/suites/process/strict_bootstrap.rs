@@ -10,8 +10,9 @@ use crate::client_failover::client_of;
 async fn with_a_key(dir: &std::path::Path) -> Cluster {
     // After a kill, only the WAL shows that the members have run.
     let cluster = Cluster::start_with(dir, None, &[("strict-bootstrap", "true"), ("backend-batch-interval", "1h")]);
-    wait_for_voters(&cluster, 3, 0).await;
-    cluster.put(2, "key", "value").await;
+    for index in [0, 1, 2, 2] {
+        cluster.put(index, "key", "value").await;
+    }
     cluster
 }
 
@@ -162,8 +163,10 @@ async fn a_join_continues_after_a_first_start_that_left_an_empty_wal() {
 async fn a_member_that_replays_its_wal_confirms_no_emptied_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_with(dir.path(), None, &[("backend-batch-interval", "1h")]);
-    wait_for_voters(&cluster, 3, 0).await;
-    cluster.put(2, "key", "value").await;
+    // A member serves once it has published its URLs, and the next entry takes that commit index into the WAL.
+    for index in [0, 2, 2] {
+        cluster.put(index, "key", "value").await;
+    }
     (1..3).for_each(|index| cluster.kill(index));
     erase(&mut cluster, 0);
     cluster.restart(0);

@@ -22,6 +22,13 @@ pub fn etcd_binary() -> PathBuf {
     PathBuf::from(etcd).with_file_name("etcd-failpoints")
 }
 
+/// The variables that a tool under test inherits. Others, such as a proxy's, would change what it does.
+pub fn shared_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    std::env::vars_os().filter(|(name, _)| {
+        name == "PATH" || name == "LLVM_PROFILE_FILE" || name.as_encoded_bytes().starts_with(b"QUORATE_")
+    })
+}
+
 /// A running member, killed on drop.
 pub struct Member {
     child: Child,

@@ -62,12 +62,7 @@ fn a_member_is_reached_through_the_proxy_in_https_proxy() {
         }
     });
     let arguments = ["--endpoints", &endpoint, "--command-timeout=20s", "put", "key", "value"];
-    let output = etcdctl()
-        .env_clear()
-        .env("HTTPS_PROXY", proxy_url)
-        .args(arguments)
-        .output()
-        .unwrap();
+    let output = etcdctl().env("HTTPS_PROXY", proxy_url).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -80,7 +75,7 @@ fn needs_mount_a_silent_name_server_does_not_delay_the_exit() {
     }
     let _name_server = UdpSocket::bind("127.0.0.1:53").unwrap();
     let arguments = ["--endpoints=store.example:2379", "--command-timeout=300ms", "get", "key"];
-    let mut get = etcdctl().env_clear().args(arguments).stderr(Stdio::piped()).spawn().unwrap();
+    let mut get = etcdctl().args(arguments).stderr(Stdio::piped()).spawn().unwrap();
     eventually(|| get.try_wait().unwrap().is_some());
     get.kill().unwrap();
     let output = get.wait_with_output().unwrap();

@@ -67,7 +67,7 @@ fn start(step_dir: &std::path::Path, port: u64, flags: &Value) -> Member {
 /// Runs one step, and returns how its exit status and output differ from the golden file.
 fn differences(step: &Value, dir: &std::path::Path) -> Vec<String> {
     let mut command = etcdctl();
-    command.env_clear().current_dir(dir);
+    command.env_remove("PATH").current_dir(dir);
     command.args(step["argv"].as_array().unwrap()[1..].iter().map(argument));
     let variables = step["env"].as_object().into_iter().flatten();
     command.envs(variables.map(|(name, value)| (name, value.as_str().unwrap())));

@@ -28,7 +28,9 @@ pub fn binary() -> PathBuf {
 }
 
 fn etcdctl() -> Command {
-    Command::new(binary())
+    let mut command = Command::new(binary());
+    command.env_clear().envs(testkit::member::shared_variables());
+    command
 }
 
 /// Spawns `etcdctl` against `member`, with piped stdin, stdout and stderr.
