@@ -21,7 +21,7 @@ const PEEKS: usize = 20;
 const PEEK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The doctor's mark is also in its TLS handshake. A liveness probe is recognizable only without TLS.
-const MARKS: [&str; 3] = [api::STARTING_MARK, "GET /livez", "serializable=true HTTP/1"];
+const MARKS: [&str; 4] = [api::STARTING_MARK, "GET /livez", "serializable=true HTTP/1", "serializable=true&"];
 
 /// Waits until the member is ready, or the connection has turned out to be the doctor's or a liveness probe. Returns
 /// false if the connection must give its slot to a newer one.
@@ -67,7 +67,7 @@ impl Site for StartingSite {
         let uri = request.uri();
         let is_early = match uri.path() {
             "/" | "/metrics" | "/diagnostics" => uri.query() == Some(api::STARTING_MARK),
-            "/health" => uri.query().is_some_and(|query| query.ends_with("serializable=true")),
+            "/health" => uri.query().unwrap_or_default().split('&').any(|pair| pair == "serializable=true"),
             path => path.starts_with("/livez"),
         };
         Box::pin(async move {

@@ -301,6 +301,23 @@ async fn waiting_clients_do_not_keep_the_doctor_from_a_starting_member() {
 }
 
 #[tokio::test]
+async fn a_member_without_a_quorum_passes_liveness_probes_with_further_parameters() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.put(0, "key", "value").await;
+    (0..3).for_each(|index| cluster.kill(index));
+    cluster.restart(0);
+    let endpoint = format!("127.0.0.1:{}", cluster.specs[0].client_port);
+    let passes =
+        |path: &str| http(&endpoint, &format!("GET {path} HTTP/1.0")).is_some_and(|text| text.contains("200 OK"));
+    // Until the member runs, another listener responds to probes.
+    let metrics = format!("/metrics?{}", api::STARTING_MARK);
+    until(async || ensure(passes(&metrics), "no response"), || cluster.log(0)).await;
+    assert!(passes("/health?exclude=NOSPACE&serializable=true"));
+    assert!(passes("/health?serializable=true&exclude=NOSPACE"));
+}
+
+#[tokio::test]
 async fn a_report_has_the_errors_of_handlers_and_of_the_transport() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(dir.path(), None, &[("max-request-bytes", "1000")]);
