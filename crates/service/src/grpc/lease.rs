@@ -161,11 +161,17 @@ pub async fn leases(node: Arc<Node>, caller: Caller, message: Bytes) -> Result<E
     let _: pb::LeaseLeasesRequest = decode(message)?;
     node.read_index().await?;
     let auth_info = node.require_user(&caller).await?;
+    let pool = node.pools().reads.clone();
+    pool.run(caller.client(), move || list_leases(&node, &auth_info)).await?
+}
+
+/// It sorts all leases and can visit all their keys, which takes too long for a connection's thread.
+fn list_leases(node: &Node, auth_info: &AuthInfo) -> Result<Encoded, Status> {
     let leases = node.lessor().leases();
     if node.auth().is_enabled() {
         // The call fails unless the caller may read every key of every lease.
         let mut ids = leases.iter();
-        ids.try_for_each(|id| node.auth().check_lease_read(&auth_info, node.lessor(), *id))?;
+        ids.try_for_each(|id| node.auth().check_lease_read(auth_info, node.lessor(), *id))?;
     }
     let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(Encoded::message(&pb::LeaseLeasesResponse {
