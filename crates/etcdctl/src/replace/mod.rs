@@ -242,6 +242,7 @@ impl Replacement {
         print_line("Start the new member now, with an empty data directory and these settings:");
         print::out(startup_settings(new, name, &members).as_bytes());
         print_line("");
+        print::to_stderr("If the new member already runs and waits to be added, it joins without a restart.\n");
         Ok(())
     }
 
