@@ -313,6 +313,31 @@ async fn a_silent_endpoint_does_not_hide_one_that_returns() {
 
 #[tokio::test]
 #[ignore = "long"]
+async fn a_failing_endpoint_is_dialed_less_often_while_another_is_silent() {
+    let bind = || tokio::net::TcpListener::bind("127.0.0.1:0");
+    let listeners = [bind().await.unwrap(), bind().await.unwrap()];
+    let endpoint = |listener: &tokio::net::TcpListener| listener.local_addr().unwrap().to_string().parse().unwrap();
+    let client = Client::new(client::Options {
+        endpoints: listeners.iter().map(endpoint).collect(),
+        dial_timeout: Duration::from_secs(6),
+        ..Default::default()
+    });
+    let mut dials = 0;
+    let close_each = async {
+        while listeners[0].accept().await.is_ok() {
+            dials += 1;
+        }
+    };
+    tokio::select! {
+        result = in_time(client.connect()) => assert!(result.is_err()),
+        () = close_each => panic!("the listener has failed"),
+    }
+    // Without the backoff, there would be 20.
+    assert!((2..12).contains(&dials), "{dials}");
+}
+
+#[tokio::test]
+#[ignore = "long"]
 async fn a_new_watch_ends_the_wait_for_a_frozen_member() {
     let dir = tempfile::tempdir().unwrap();
     let [first, second] = two_members(dir.path()).await;

@@ -64,12 +64,13 @@ async fn a_shadow_withholds_its_hash_its_url_and_its_alarm_until_it_is_promoted(
 async fn a_shadow_does_not_start_as_a_voter() {
     let dir = tempfile::tempdir().unwrap();
     let (_voter, mut spec) = add_member(dir.path(), false).await;
-    for (flag, reason) in [
+    for (flags, reason) in [
         ("--shadow", "needs a learner"),
         ("--initial-cluster-state=new", "needs --initial-cluster-state=existing"),
         ("--force-new-cluster", "cannot be combined"),
+        ("--force-new-cluster=false --auto-join --auto-join-insecure", "cannot be combined"),
     ] {
-        spec.extra.push(flag.to_owned());
+        spec.extra.extend(flags.split(' ').map(str::to_owned));
         let mut shadow = spec.spawn();
         assert!(!shadow.wait_for_exit(WAIT_TIMEOUT).success());
         assert!(shadow.log_text().contains(reason), "{}", shadow.log_text());

@@ -146,8 +146,10 @@ async fn every_http_endpoint_is_on_its_ports_and_shows_no_secret() {
                 let statuses = ["", &bob, &root].map(|header| {
                     let response = http(address, &format!("GET {path} HTTP/1.1{header}")).expect("a response");
                     assert!(!response.contains("planted"), "{path} at {port:?}: {response}");
+                    let status = response.split(' ').nth(1).expect("a status");
                     // On a loaded host, a health check can time out for any of the callers.
-                    response.split(' ').nth(1).expect("a status").replace("503", "200")
+                    let is_check = ["health", "livez", "readyz"].iter().any(|name| path.contains(name));
+                    if is_check && status == "503" { "200" } else { status }.to_owned()
                 });
                 let is_expected =
                     |status: &String| *status == statuses[0] && (status != "404") == ports.contains(&port);

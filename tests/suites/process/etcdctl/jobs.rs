@@ -104,12 +104,13 @@ fn a_holder_that_cannot_renew_its_lease_exits() {
     let mut keeper = begin(&member, &["lease", "keep-alive", leases.lines().last().unwrap()]);
     keeper.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
     member.freeze();
-    let statuses = [holder, keeper].map(|mut child| {
+    let [holder, keeper] = [holder, keeper].map(|mut child| {
         eventually(|| child.try_wait().unwrap().is_some());
         child.kill().unwrap();
-        child.wait().unwrap().code()
+        child.wait_with_output().unwrap()
     });
-    assert_eq!(statuses, [Some(5), Some(0)]);
+    assert_eq!([holder.status.code(), keeper.status.code()], [Some(5), Some(0)]);
+    assert!(String::from_utf8_lossy(&keeper.stderr).contains("It may still exist"), "{keeper:?}");
 }
 
 #[test]
