@@ -110,8 +110,7 @@ fn documented_flags_exist() {
     let commands = commands();
     let everywhere: BTreeSet<&str> = commands.values().flatten().copied().collect();
     let mut errors = Vec::new();
-    // The generated reference has help texts, which are prose, in code blocks.
-    for (page, text) in pages().into_iter().filter(|(page, _)| !page.ends_with("commands.md")) {
+    for (page, text) in pages() {
         for line in code(&text) {
             let mut found = unknown(&line, &commands);
             // A flag without a command may belong to any of ours. These pages also have those of Cargo and the test tools.

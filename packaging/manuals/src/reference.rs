@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use compat::cobra::{Command, Flag};
+use compat::cobra::Command;
 use server::config::flags::{Bind, GROUPS};
 use server::config::subcommands::ETCD;
 use server::metrics::{Metrics, is_idle};
@@ -28,14 +28,8 @@ fn cell(text: &str) -> String {
 }
 
 fn flag_table<'a>(page: &mut String, title: &str, flags: impl Iterator<Item = [&'a str; 3]>) {
-    let _ = writeln!(page, "\n## {title}");
-    flag_rows(page, flags.map(|flag| (None, flag)));
-}
-
-fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = (Option<char>, [&'a str; 3])>) {
-    let _ = writeln!(page, "\n| Flag | Default | Description |\n| --- | --- | --- |");
-    for (letter, [name, default, help]) in flags {
-        let short = letter.map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
+    let _ = writeln!(page, "\n## {title}\n\n| Flag | Default | Description |\n| --- | --- | --- |");
+    for [name, default, help] in flags {
         let default = if default.is_empty() {
             String::new()
         } else {
@@ -46,7 +40,7 @@ fn flag_rows<'a>(page: &mut String, flags: impl Iterator<Item = (Option<char>, [
         } else {
             help
         };
-        let _ = writeln!(page, "| {short}`--{name}` | {default} | {} |", cell(help));
+        let _ = writeln!(page, "| `--{name}` | {default} | {} |", cell(help));
     }
 }
 
@@ -73,36 +67,28 @@ fn flags() -> String {
 
 fn commands() -> String {
     let mut page = format!(
-        "# Commands\n\n{NOTICE}\n\nThe commands of [`etcdctl`](#etcdctl) and [`etcdutl`](#etcdutl). A command also has \
-         the flags of the commands above it. Each global flag of `etcdctl` has an environment variable: \
-         `--dial-timeout` is `ETCDCTL_DIAL_TIMEOUT`.\n"
+        "# Commands\n\n{NOTICE}\n\nFor a command's arguments and flags, add `--help`, or read the man pages of the \
+         Debian package. Each global flag of `etcdctl` has an environment variable: `--dial-timeout` is \
+         `ETCDCTL_DIAL_TIMEOUT`.\n"
     );
-    describe(&mut page, "", &etcdctl::ROOT);
-    describe(&mut page, "", &etcdutl::commands::ETCDUTL);
+    command_table(&mut page, &etcdctl::ROOT);
+    command_table(&mut page, &etcdutl::commands::ETCDUTL);
     page
 }
 
-/// Writes a command and its subcommands. `parents` is the words before its name.
-fn describe<R>(page: &mut String, parents: &str, command: &Command<R>) {
-    if command.hidden {
-        return;
-    }
-    let path = format!("{parents}{}", command.name());
-    let level = if parents.is_empty() { "##" } else { "###" };
-    let _ = writeln!(page, "\n{level} {path}\n\n{}", cell(command.short));
-    if command.run.is_some() {
-        let _ = writeln!(page, "\n```text\n{parents}{}", command.usage);
-        if !command.long.is_empty() {
-            let _ = writeln!(page, "\n{}", command.long.trim());
+fn command_table<R>(page: &mut String, program: &Command<R>) {
+    let _ = writeln!(page, "\n## {}\n\n| Command | Description |\n| --- | --- |", program.name());
+    command_rows(page, "", program);
+}
+
+/// Writes a row for each subcommand that can run. `parents` is the words before its name.
+fn command_rows<R>(page: &mut String, parents: &str, parent: &Command<R>) {
+    for command in parent.commands.iter().filter(|command| !command.hidden) {
+        let path = format!("{parents}{}", command.name());
+        if command.run.is_some() {
+            let _ = writeln!(page, "| `{path}` | {} |", cell(command.short));
         }
-        page.push_str("```\n");
-    }
-    let flags: Vec<&Flag> = command.persistent.iter().chain(command.flags).collect();
-    if !flags.is_empty() {
-        flag_rows(page, flags.iter().map(|flag| (flag.letter, [flag.name, flag.default, flag.help])));
-    }
-    for subcommand in command.commands {
-        describe(page, &format!("{path} "), subcommand);
+        command_rows(page, &format!("{path} "), command);
     }
 }
 
