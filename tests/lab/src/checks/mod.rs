@@ -27,7 +27,7 @@ pub enum Check {
     KubernetesWorkload,
     /// Each automatic action has an injected cause.
     Restraint,
-    /// From this many seconds after a fault, no call fails or hangs, and no watch hangs that requires a leader.
+    /// From this many seconds after a fault, no call fails, and no watch hangs that requires a leader.
     UndisturbedAfter(u64),
     /// No stream ends or has an unexpected response, and no lease is lost.
     StreamsSurvive,

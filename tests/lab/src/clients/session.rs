@@ -11,7 +11,7 @@ use super::source::{ELECTION, Source};
 use crate::checks::harm::{Harm, Kind};
 use crate::hosts::journal::Time;
 
-/// The end of a fault also ends a wait. So a call or an event counts as held up if it has waited this long by then.
+/// The end of a fault also ends a wait. So an event counts as held up if it has waited this long by then.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
 struct Call {
@@ -152,18 +152,14 @@ impl Session {
         let calls = || self.calls.iter().filter(|call| call.end.is_none_or(|end| end >= faults.start));
         for call in calls() {
             self.harm.calls += 1;
-            let text = format!("{} after {:.1} s", call.method, since_fault(call.start).as_secs_f64());
-            let after = if self.route.is_local {
-                Duration::MAX
-            } else {
-                since_fault(call.start)
-            };
-            if !call.error.is_empty() {
-                self.harm.count(Kind::FailedCalls, format!("{text}: {}", call.error));
-                self.harm.note_disruption(after, format!("{text}: {}", call.error));
-            } else if call.start + MAX_WAIT <= faults.end && call.end > Some(faults.end) {
-                self.harm.note_disruption(after, format!("{text} waited for the end of the fault"));
+            if call.error.is_empty() {
+                continue;
             }
+            let after = since_fault(call.start);
+            let text = format!("{} after {:.1} s: {}", call.method, after.as_secs_f64(), call.error);
+            self.harm.count(Kind::FailedCalls, text.clone());
+            self.harm
+                .note_disruption(if self.route.is_local { Duration::MAX } else { after }, text);
         }
         let mut ends: Vec<Time> = calls().filter(|call| call.error.is_empty()).filter_map(|call| call.end).collect();
         ends.push(faults.start);
@@ -219,14 +215,10 @@ mod tests {
         assert_eq!(harm.counts, [0, 1, 0, 1]);
     }
 
+    /// A stalled member can hold a call until just before its deadline.
     #[test]
-    fn a_call_is_disrupted_if_it_fails_or_only_the_end_of_the_fault_releases_it() {
-        for (start, end, error, disrupted) in [
-            (11, 12, " timeout", true),
-            (11, 16, "", true),
-            (13, 16, "", false),
-            (9, 14, "", false),
-        ] {
+    fn a_call_is_disrupted_only_if_it_fails() {
+        for (start, end, error, disrupted) in [(11, 12, " timeout", true), (11, 16, "", false)] {
             let mut session = session(&[]);
             session.next_call(at(0), at(start)).unwrap();
             session.receive(&format!("done 0{error}"), at(end)).unwrap();

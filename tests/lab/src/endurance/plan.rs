@@ -208,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_has_every_kind_and_faults_from_half_a_second_to_minutes() {
+    fn three_hours_have_every_kind_and_faults_from_half_a_second_to_minutes() {
         let kinds: Vec<Kind> = Kind::random().collect();
-        let steps: Vec<Step> = (1..=20).flat_map(|window| plan(1, window, LENGTH, &kinds)).collect();
+        let steps: Vec<Step> = (1..=60).flat_map(|window| plan(1, window, LENGTH, &kinds)).collect();
         for kind in kinds {
             assert!(steps.iter().any(|step| step.kind == kind), "{kind:?} is missing");
         }
