@@ -75,20 +75,6 @@ stage_deny() {
   cargo deny --offline check --hide-inclusion-graph licenses bans sources
 }
 
-# These three share a target directory of their own, so that no build waits for Cargo's lock while they wait for the CPU.
-stage clippy quick spare "clippy, with warnings as errors" "" "" "$rust protoc"
-stage_clippy() { CARGO_TARGET_DIR=$cache/check cargo clippy --workspace --all-targets --locked -- -D warnings; }
-
-# The other stages build with debug assertions, and with the features that the tests enable.
-stage clippy-shipped default spare "clippy, with the features of the shipped binaries" "clippy" "" "$rust"
-stage_clippy_shipped() {
-  CARGO_TARGET_DIR=$cache/check CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
-    cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
-}
-
-stage api default spare "no released Rust item has changed or disappeared" "clippy-shipped" "" "$rust python3"
-stage_api() { tests/suites/api/selftest && CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
-
 # Builds
 
 stage go-tools default build "the test commands that are written in Go" "" "" "go"
@@ -146,6 +132,29 @@ stage client-libraries default idle "the lab's clients in Go, Java, Python and N
   "go python3 node npm javac mvn"
 stage_client_libraries() { tests/lab/clients/install "$cache/clients" clientv3 etcdctl python node jetcd; }
 
+# Checks of the Rust source
+
+# These three share a target directory of their own, so that no build waits for Cargo's lock while they wait for the CPU.
+stage clippy quick spare "clippy, with warnings as errors" "test-build" "" "$rust protoc"
+stage_clippy() {
+  # With the test build's macros and build scripts, it does not compile those or the C libraries again.
+  if [[ ! -d $cache/check ]]; then
+    mkdir -p "$cache/check"
+    (cd target && cp --archive --parents debug/{.fingerprint,build,deps/lib*} "$cache/check")
+  fi
+  CARGO_TARGET_DIR=$cache/check cargo clippy --workspace --all-targets --locked -- -D warnings
+}
+
+# The other stages build with debug assertions, and with the features that the tests enable.
+stage clippy-shipped default spare "clippy, with the features of the shipped binaries" "clippy" "" "$rust"
+stage_clippy_shipped() {
+  CARGO_TARGET_DIR=$cache/check CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false \
+    cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
+}
+
+stage api default spare "no released Rust item has changed or disappeared" "clippy-shipped" "" "$rust python3"
+stage_api() { tests/suites/api/selftest && CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
+
 # Rust tests
 
 # Their clusters elect a leader after a second of silence, which other stages' compilers and syncs can cause.
@@ -157,14 +166,19 @@ stage_test() { RUST_TEST_THREADS=$test_threads cargo test --locked --no-fail-fas
 stage long-tests default alone "Rust tests that are marked as long" "test-build" "offline" "$rust openssl"
 stage_long_tests() { RUST_TEST_THREADS=$test_threads filtered_tests --tests --no-fail-fast -- --ignored --skip needs_ --skip sim::; }
 
-stage sim-tests default spare "the simulator's tests that are marked as long" "test-build" "" ""
-stage_sim_tests() { "$tool/integration" --ignored sim:: | tee "$work/sim-tests" && grep -q '^test result: ok\. [1-9]' "$work/sim-tests"; }
+stage sim-tests default spare "the simulator's tests that are marked as long; in a release, also its injected bugs" "test-build" "" ""
+stage_sim_tests() {
+  local skipped=(--skip injected_bugs::)
+  [[ $tier != release ]] || skipped=()
+  "$tool/integration" --ignored sim:: "${skipped[@]}" | tee "$work/sim-tests"
+  grep -q '^test result: ok\. [1-9]' "$work/sim-tests"
+}
 
 stage faults-tests default build "the lab's own tests, and that every scenario has a stage" "tools" "" "$rust"
 stage_faults_tests() { filtered_tests --workspace --exclude=xtask --bin=faults; }
 
 # Early in its lane, because it is one of the longest.
-stage bench default test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
+stage bench release test "the benchmark's scenarios, briefly" "binaries tools go-tools" "offline" ""
 stage_bench() {
   # Both sides are ours: this checks results and leases, and compares no time.
   timeout 600 "$tool/bench" -go "$bin" -ours "$bin" -production "$tool/production" -rounds 1 \
@@ -205,8 +219,12 @@ stage_strace_tests() { filtered_tests --test process -- --ignored needs_strace_;
 stage ipv6-tests default test "Rust tests that need IPv6" "test-build" "ipv6" "$rust"
 stage_ipv6_tests() { filtered_tests --lib -- --ignored needs_ipv6_; }
 
-stage kills default test "200 kills of a member" "test-build" "offline" "$rust"
-stage_kills() { QUORATE_KILLS=200 filtered_tests --test process kill -- --nocapture; }
+stage kills default test "50 kills of a member, or 200 in a release" "test-build" "offline" "$rust"
+stage_kills() {
+  local count=50
+  [[ $tier != release ]] || count=200
+  QUORATE_KILLS=$count filtered_tests --test process kill -- --nocapture
+}
 
 stage embed default test "the embedding example" "tools" "offline" ""
 stage_embed() { "$tool/embedded"; }
@@ -217,7 +235,7 @@ stage_sim() {
   "$tool/sim" --backups --seeds 300 --from 100000
 }
 
-stage model default spare "the model of replication, in Spin" "" "" "spin cc"
+stage model release spare "the model of replication, in Spin" "" "" "spin cc"
 stage_model() { tests/suites/model/check; }
 
 # A fixed number of inputs, so that every machine checks the same ones. The fuzzer reports a slow input as a hang, so it
@@ -226,7 +244,7 @@ stage fuzz default test "fuzzing of parsers" "tools" "" ""
 stage_fuzz() { "$tool/fuzz" all --seed 1 --iterations 300; }
 
 # With its own target directory, it keeps no test waiting for Cargo's lock.
-stage codegen default spare "generated code matches proto/" "" "" "$rust"
+stage codegen release spare "generated code matches proto/" "" "" "$rust"
 stage_codegen() { cargo run --locked --quiet --package xtask --target-dir "$cache/xtask" -- codegen --check; }
 
 stage vet default idle "go vet" "go-tools" "" "go"
@@ -323,11 +341,10 @@ stage_manual() {
 }
 
 # The samples show the doctor without findings, and it would report the load of other stages.
-stage guides default alone "the README, the other guides, and their sample output" "packages etcd36" "root mount netns ptrace" \
+stage guides default alone "the README, the other guides, and their sample output" "packages" "root mount netns ptrace" \
   "python3 ip jq curl pgrep strace"
 stage_guides() {
   timeout 120 tests/suites/handbook/readme "$bin"
-  timeout 600 tests/suites/handbook/trial "$artifacts" "$go36"
   timeout 600 tests/suites/handbook/guides "$artifacts"
 }
 
@@ -349,8 +366,12 @@ stage sites default test "failover, failback and switchover between two sites" "
   "python3 ip jq openssl curl pgrep"
 stage_sites() { timeout 600 tests/suites/handbook/sites "$artifacts" "$tool/faults"; }
 
-stage migrate default test "migration from etcd 3.5 and back" "packages etcd35" "root mount netns" "python3 ip jq pgrep"
-stage_migrate() { timeout 600 tests/suites/handbook/trial "$artifacts" "$go35"; }
+stage migrate default test "a shadow, and migrations from etcd 3.5 and 3.6 and back" "packages etcd35 etcd36" "root mount netns" \
+  "python3 ip jq pgrep"
+stage_migrate() {
+  local reference
+  for reference in "$go35" "$go36"; do timeout 600 tests/suites/handbook/trial "$artifacts" "$reference"; done
+}
 
 stage clients default test "Go, Python, Node and Rust clients, and h2spec" "binaries tools go-tools etcd35" "" "go python3 node npm"
 stage_clients() { tests/suites/interop/run "$bin" "$go35" "$tool/rust-client"; }
@@ -396,7 +417,7 @@ stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 stage library release spare "quorate builds alone" "api" "" "$rust"
 stage_library() { cargo check --locked --package quorate --target-dir "$cache/check"; }
 
-stage mutants-build release build "one build with all mutants" "" "history" "$rust python3"
+stage mutants-build release build "one build with all mutants" "test-build" "history" "$rust python3"
 stage_mutants_build() { tests/suites/mutants/run --build; }
 
 stage mutants release alone "a test fails for each guard that is removed" "mutants-build" "root mount netns loop ptrace offline" \
@@ -406,7 +427,9 @@ stage_mutants() { tests/suites/mutants/run; }
 # --debug is the harder case, because that build contains the failpoints.
 stage cargo-install release build "the server from cargo install serves a put, and ignores failpoints" "tools go-tools" "" "$rust python3"
 stage_cargo_install() {
-  cargo install --force --locked --debug --path crates/server --root "$work/installed" --target-dir "$cache/install"
+  # This reuses the crates that the other builds have compiled with the same features, and replaces none of their binaries.
+  CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR \
+    cargo install --force --locked --debug --path crates/server --root "$work/installed" --target-dir "$cache/install"
   tests/suites/packaging/failpoints "$tool/etcd-failpoints" "$work/installed/bin/etcd"
 }
 
