@@ -50,6 +50,10 @@ pub fn translate(arguments: &[String]) -> anyhow::Result<Vec<String>> {
         run.push(match name {
             "faults" | "smoke" | "damage" => scenario.to_owned(),
             "slow-follower" | "slow-leader" | "flap" | "zones" => name.to_owned(),
+            "cut-link" => format!("{scenario}/link"),
+            "large-to-follower" => format!("{scenario}/large-in"),
+            "large-from-leader" => format!("{scenario}/leader-large-out"),
+            "large-to-leader" => format!("{scenario}/leader-large-in"),
             _ if name.starts_with("calm-") => format!("calm/{name}"),
             _ => format!("{scenario}/{name}"),
         });
@@ -114,6 +118,10 @@ mod tests {
         for (line, expected) in [
             ("--etcd /etcd --production --faults kill-leader,kill-follower", "production: 2"),
             ("--etcd /etcd --faults damage", "damage: 1"),
+            (
+                "--etcd /etcd --faults cut-link,large-to-follower,large-from-leader,large-to-leader",
+                "smoke: 4",
+            ),
             (
                 "gray -faults F -members /etcd,/etcd,/etcd -tls -strict faults slow-leader",
                 "gray: 13, slow-leader: 1",

@@ -10,7 +10,7 @@ use crate::checks::Check;
 use crate::clients::routes::Route;
 use crate::endurance::Random;
 use crate::faults::catalogue::Kind;
-use crate::faults::step::{Step, parse_schedule};
+use crate::faults::step::{Aim, Step, parse_schedule};
 use crate::hosts::host::Release;
 use crate::hosts::profile::Profile;
 
@@ -77,15 +77,18 @@ pub fn read_group(text: &str) -> anyhow::Result<BTreeMap<String, Value>> {
 }
 
 impl Scenario {
-    /// Each change is `KEY=VALUE`, where the value is JSON or a bare word.
+    /// Each change is `KEY=VALUE`, where the value is TOML, JSON or a bare word.
     pub fn new(mut fields: Value, changes: &[String]) -> anyhow::Result<Scenario> {
         for change in changes {
             let (path, value) = change.split_once('=').with_context(|| format!("--set {change} lacks a value"))?;
             let field = path.split('.').try_fold(&mut fields, |table, key| {
                 (table.is_object() || table.is_null()).then(|| &mut table[key])
             });
-            *field.with_context(|| format!("{path} names no field"))? =
-                serde_json::from_str(value).unwrap_or_else(|_| value.into());
+            let as_toml = read_group(&format!("value = {value}"))
+                .ok()
+                .and_then(|mut table| table.remove("value"));
+            let parsed = as_toml.or_else(|| serde_json::from_str(value).ok());
+            *field.with_context(|| format!("{path} names no field"))? = parsed.unwrap_or_else(|| value.into());
         }
         let scenario: Scenario = serde_json::from_value(fields)?;
         scenario.validate()?;
@@ -123,10 +126,18 @@ impl Scenario {
             random.only.iter().try_for_each(|name| Kind::from_name(name).map(drop))?;
         }
         for schedule in &self.schedules {
-            for Step { kind, .. } in self.groups(schedule, 0)?.concat() {
+            for Step { kind, aim, .. } in self.groups(schedule, 0)?.concat() {
+                if let Aim::Host(host) = aim {
+                    ensure!((1..=self.size()).contains(&host), "there is no member m{host}");
+                }
                 ensure!(can_heal || !kind.needs_healing(), "{} needs the profile `healing`", kind.name());
             }
         }
+        ensure!(
+            !self.has(&Check::Liveness) || self.has(&Check::History),
+            "`liveness` needs `history`"
+        );
+        ensure!(!self.has(&Check::Resources) || self.random.is_some(), "`resources` needs `random`");
         for name in &self.clients {
             ensure!(Route::named(name)?.supports(self.profile), "{name} does not support this profile");
         }
@@ -175,6 +186,13 @@ mod tests {
     }
 
     #[test]
+    fn the_manuals_example_is_a_scenario() {
+        let (_, rest) = include_str!("../../../docs/internals/testing.md").split_once("```toml\n").unwrap();
+        let (example, _) = rest.split_once("```").unwrap();
+        assert!(GROUPS.iter().any(|(_, group)| group.contains(example)), "{example}");
+    }
+
+    #[test]
     fn every_schedule_step_and_client_is_in_a_scenario() {
         let mut used = BTreeSet::from_iter(Kind::random().map(|kind| kind.name().to_owned()));
         let mut schedules = BTreeSet::new();
@@ -204,5 +222,12 @@ mod tests {
             "full-disk needs the profile `healing`"
         );
         assert_eq!(error("tier = 'default'", "tier.x=1"), "tier.x names no field");
+        assert_eq!(error("tier = 'default'", "schedules=['kill m4']"), "there is no member m4");
+        assert_eq!(error("tier = 'default'", "checks=['liveness']"), "`liveness` needs `history`");
+        assert_eq!(error("tier = 'default'", "checks=['resources']"), "`resources` needs `random`");
+        assert_eq!(
+            error("tier = 'default'", "checks=[{ undisturbed-after = 0 }]"),
+            "a check of harm needs `clients`"
+        );
     }
 }

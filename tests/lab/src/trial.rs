@@ -105,8 +105,9 @@ fn run_schedule(trial: &Trial, dir: &Path) -> anyhow::Result<Outcome> {
     site.run(|| site.report("the trial", start_and_run(&site, &groups, &mut outcome)));
     outcome.violations.extend(site.take_failures());
     outcome.violations.extend(checks::of_journal(&site));
-    // An overloaded machine excuses no crash.
-    if !checks::unexplained_exits(&site).is_empty() {
+    // An overloaded machine excuses no crash, and no wrong result.
+    let is_unsafe = outcome.violations.iter().any(|violation| violation.starts_with("safety"));
+    if is_unsafe || !checks::unexplained_exits(&site).is_empty() {
         outcome.spoiled = None;
     }
     print!("{}", site.journal().timeline(Duration::ZERO));
@@ -153,13 +154,15 @@ fn run_with_clients(
     if site.scenario().clients.is_empty() {
         return run_faults();
     }
-    let mut sessions = match Sessions::open(site, history, target) {
-        Ok(sessions) => sessions,
-        Err(error) => {
-            outcome.spoiled = Some(format!("before the fault: {error:#}"));
-            return Ok(());
+    let leader = site.leader();
+    let mut sessions = Sessions::open(site, target)?;
+    if let Err(error) = sessions.warm_up(history, leader) {
+        if !site.trial.is_control {
+            sessions.check_defects()?;
         }
-    };
+        outcome.spoiled = Some(format!("before the fault: {error:#}"));
+        return Ok(());
+    }
     let counted = sessions.count_harm(run_faults);
     if site.scenario().checks.iter().any(Check::judges_clients) {
         outcome.spoiled = sessions.overload();

@@ -99,12 +99,18 @@ fn changed(events: &[Event]) -> BTreeMap<Bytes, Option<KeyValue>> {
 
 /// Returns the two revisions of a put that took effect twice. Requires that clients send each value only once.
 pub fn find_duplicate_put(timeline: &Timeline) -> Option<(Revision, Revision)> {
+    find_duplicate_put_except(timeline, &[])
+}
+
+/// As [`find_duplicate_put`], but clients may repeat a value for keys with one of these prefixes.
+pub fn find_duplicate_put_except(timeline: &Timeline, prefixes: &[&str]) -> Option<(Revision, Revision)> {
     let mut seen: BTreeMap<(&Bytes, &Bytes), Revision> = BTreeMap::new();
     for (revision, events) in timeline.between(0, timeline.last()) {
         for kv in events
             .iter()
             .filter(|event| event.r#type == EventType::Put as i32)
             .filter_map(|event| event.kv.as_ref())
+            .filter(|kv| !prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes())))
         {
             if let Some(before) = seen.insert((&kv.key, &kv.value), revision) {
                 return Some((before, revision));

@@ -17,12 +17,16 @@ use sim::checkers::watch_stream::WatchChecker;
 use sim::checkers::{Nanos, Revision, Value, watches};
 
 use super::recorder::{RANGE, parse_key};
+use super::source::{ELECTION, QUIET, TICK};
 
 /// The prefix of leased keys. The lease ID follows it.
 pub const LEASE_PREFIX: &str = "lease/";
 
 /// The range that `RequestGenerator` uses.
 const GENERATED_KEYS: (&[u8], &[u8]) = (b"u/", b"u0");
+
+/// The prefixes at which the libraries' sessions, and the steps that cause load, put one value several times.
+const REPEATED_KEYS: [&str; 6] = ["load", TICK, QUIET, ELECTION, "lock/", "/"];
 
 pub struct History {
     timeline: Mutex<Timeline>,
@@ -189,7 +193,7 @@ impl History {
         }
         let mut timeline = self.timeline();
         timeline.retain_range(GENERATED_KEYS.0, GENERATED_KEYS.1);
-        if let Some((first, second)) = responses::find_duplicate_put(&timeline) {
+        if let Some((first, second)) = responses::find_duplicate_put_except(&timeline, &REPEATED_KEYS) {
             anyhow::bail!("revisions {first} and {second} are the same write");
         }
         responses::check(&timeline, calls).map_err(|violation| anyhow::anyhow!("{violation}"))

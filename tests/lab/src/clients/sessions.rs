@@ -15,7 +15,7 @@ use super::routes::Route;
 use super::session::Session;
 use super::source::{QUIET, Source, TICK};
 use crate::checks::Check;
-use crate::checks::harm::Harm;
+use crate::checks::harm::{Harm, Kind};
 use crate::faults::schedule::HEALING_TIMEOUT;
 use crate::hosts::journal::{Effect, Span, Time};
 use crate::hosts::profile::Profile;
@@ -36,23 +36,22 @@ pub struct Sessions<'a> {
     libraries: BTreeMap<&'static str, Library>,
     reports: Receiver<(Instant, String)>,
     sessions: Vec<Session>,
-    _proxies: Vec<Member>,
+    proxies: Vec<Member>,
     source: Source,
     /// Set while the sessions make calls.
     calling_since: Option<Time>,
 }
 
 impl<'a> Sessions<'a> {
-    /// Returns once every session has worked. `target` is the member that the first fault will hit.
-    pub fn open(site: &'a Site, history: &History, target: u8) -> anyhow::Result<Sessions<'a>> {
+    /// `target` is the member that the first fault will hit.
+    pub fn open(site: &'a Site, target: u8) -> anyhow::Result<Sessions<'a>> {
         let (sender, reports) = channel();
-        let leader = site.leader();
         let mut this = Sessions {
             site,
             libraries: BTreeMap::new(),
             reports,
             sessions: Vec::new(),
-            _proxies: Vec::new(),
+            proxies: Vec::new(),
             source: Source::default(),
             calling_since: None,
         };
@@ -67,14 +66,20 @@ impl<'a> Sessions<'a> {
             let copies = if route.has_streams { entrance.members } else { 0 };
             let command = format!("{name} open {copies} {} {}", entrance.endpoints.join(","), route.lease_seconds);
             this.libraries.get_mut(route.library).context("no library")?.send(&command);
-            this._proxies.extend(entrance.proxy);
+            this.proxies.extend(entrance.proxy);
             this.sessions.push(Session::new(route));
         }
-        this.require("open their streams", |session, _| session.is_open)?;
+        Ok(this)
+    }
+
+    /// Returns once every session has worked, without harm and under this leader.
+    pub fn warm_up(&mut self, history: &History, leader: Option<u8>) -> anyhow::Result<()> {
+        let site = self.site;
+        self.require("open their streams", |session, _| session.is_open)?;
         let mut revision = 0;
         for _ in 0..2 {
-            revision = this.source.write(site, &[TICK])?;
-            this.require("get an event on every stream", |session, source| {
+            revision = self.source.write(site, &[TICK])?;
+            self.require("get an event on every stream", |session, source| {
                 session.streams_behind(source).is_empty()
             })?;
         }
@@ -84,16 +89,26 @@ impl<'a> Sessions<'a> {
         site.call_any(async |client| client.compact(&request).await)?;
 
         let began = site.now();
-        this.calling_since = Some(began);
-        this.run_until(|_| site.now() > began + Duration::from_secs(1))?;
-        this.require("work", |session, _| session.has_worked_since(began))?;
-        for Session { route, harm, .. } in &this.sessions {
+        self.calling_since = Some(began);
+        self.run_until(|_| site.now() > began + Duration::from_secs(1))?;
+        self.require("work", |session, _| session.has_worked_since(began))?;
+        for Session { route, harm, .. } in &self.sessions {
             // With passwords, etcd's proxy loses leases even without a fault. They are counted, and the rest is compared.
             let is_exempt = site.trial.is_control && site.profile() == Profile::Passwords && route.name == "grpc-proxy";
             ensure!(is_exempt || harm.counts == [0; 4], "{} is harmed: {:?}", route.name, harm.examples);
         }
         ensure!(site.leader() == leader, "the leader has changed");
-        Ok(this)
+        Ok(())
+    }
+
+    /// Fails for what no lack of CPU time explains, so that the trial is not simply repeated.
+    pub fn check_defects(&mut self) -> anyhow::Result<()> {
+        ensure!(self.proxies.iter_mut().all(Member::is_running), "a proxy has exited");
+        for Session { route, harm, .. } in &self.sessions {
+            let kind = Kind::UnexpectedResponses as usize;
+            ensure!(harm.counts[kind] == 0, "{}, before any fault: {}", route.name, harm.examples[kind]);
+        }
+        Ok(())
     }
 
     pub fn count_harm(
@@ -183,11 +198,12 @@ impl<'a> Sessions<'a> {
     /// Clients would also be unharmed by a fault that does nothing. These counters do not depend on the system's response.
     fn check_effect(&self) -> anyhow::Result<()> {
         let spans: Vec<Span> = self.site.journal().spans.clone();
-        for span in spans {
+        for span in &spans {
+            let resets_counters = |other: &Span| other.effect == Effect::Down && other.hosts == span.hosts;
             let has_effect = match span.effect {
                 Effect::Links => self.site.impaired_packets() > 0,
                 // A slow disk also spends most of its time in syncs under these calls.
-                Effect::SlowDisk => {
+                Effect::SlowDisk if !spans.iter().any(resets_counters) => {
                     self.site.metric(span.hosts[0], &format!("{WAL_SYNCS}_sum"))?
                         > (span.until - span.from).as_secs_f64() / 10.0
                 }

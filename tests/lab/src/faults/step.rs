@@ -53,7 +53,10 @@ fn parse_step(text: &str, seed: u64) -> anyhow::Result<Step> {
     let mut step = Step {
         at: parse_duration(at.trim()).with_context(|| format!("{at:?} is no time"))?,
         kind: Kind::from_name(name)?,
-        amount: amount.map(str::parse).transpose()?,
+        amount: amount
+            .map(str::parse)
+            .transpose()
+            .context("an amount is a whole number, without a sign or a unit")?,
         duration: Duration::ZERO,
         aim: Aim::Any,
         seed,
@@ -62,7 +65,10 @@ fn parse_step(text: &str, seed: u64) -> anyhow::Result<Step> {
     for word in words {
         match parse_duration(word) {
             Some(duration) => step.duration = duration,
-            None => step.aim = parse_aim(word).with_context(|| format!("{word:?} is no member and no duration"))?,
+            None => {
+                step.aim = parse_aim(word)
+                    .with_context(|| format!("{word:?} is no member, and no duration such as 3s or 500ms"))?
+            }
         }
     }
     ensure!(
