@@ -11,7 +11,7 @@ OPEN = "{..}"
 
 class Signature(NamedTuple):
     text: str
-    # Traits, and `const` for a function. More of them break no caller.
+    # Traits and their associated types, the form of a type, and `const` for a function. More of them break no caller.
     abilities: frozenset[str] = frozenset()
 
     def breaks(self, released: "Signature") -> str | None:
@@ -59,7 +59,8 @@ class Describer:
         if kind in ("struct", "enum", "variant", "trait"):
             generics = writer.generics(inner["generics"]) if "generics" in inner else ""
             bounds = f": {writer.bounds(inner['bounds'])}" if inner.get("bounds") else ""
-            return Signature(f"{kind}{generics}{bounds} {self.shape(crate, found)}", writer.traits(inner.get("impls", [])))
+            shape = self.shape(crate, found)
+            return Signature(f"{kind}{generics}{bounds} {shape}", writer.traits(inner.get("impls", [])) | form(inner, shape))
         return Signature(kind)
 
     def name(self, item: Item) -> str:
@@ -83,6 +84,16 @@ class Describer:
             (fields,) = inner["kind"].values()
             keys = fields if isinstance(fields, list) else fields["fields"] + [None] * fields["has_stripped_fields"]
         return OPEN if None in keys else "{" + ", ".join(sorted(index[str(key)]["name"] for key in keys)) + "}"
+
+
+def form(inner: Json, shape: str) -> set[str]:
+    """The ways in which a caller can write a type, a variant or a trait."""
+    words = {"dyn"} if inner.get("is_dyn_compatible") else set()
+    if "generics" in inner:
+        words.add(f"'{sum('lifetime' in it['kind'] for it in inner['generics']['params'])}")
+    if shape != OPEN and (kind := inner.get("kind")):
+        words |= {"unit"} if isinstance(kind, str) else {"tuple"} & kind.keys()
+    return words
 
 
 def has_default(member: Json) -> bool:
@@ -181,5 +192,8 @@ class Writer:
             if block["trait"] and not block["blanket_impl"] and not block["is_negative"]:
                 name, subject = self.path(block["trait"]), self.type(block["for"])
                 if name in ("Send", "Sync") or not (block["is_synthetic"] or name == "StructuralPartialEq" or "::?" in name + subject):
-                    names.add(name if subject.startswith(self.own_name) else f"{name} for {subject}")
+                    name = name if subject.startswith(self.own_name) else f"{name} for {subject}"
+                    members = [index[str(key)] for key in block["items"]]
+                    types = {it["name"]: it["inner"]["assoc_type"]["type"] for it in members if "assoc_type" in it["inner"]}
+                    names |= {name, *(f"{name}::{key} = {self.type(value)}" for key, value in types.items())}
         return frozenset(names)
