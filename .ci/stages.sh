@@ -384,7 +384,10 @@ stage doctor default alone "etcdctl doctor on clusters with injected faults" "bi
 stage_doctor() {
   local options=(--etcd "$go37" --faketime /usr/lib/*/faketime/libfaketimeMT.so.1)
   # faketime is a preloaded library, which static binaries ignore. These are the Debian package's.
-  [[ $tier != release ]] || options+=(--bin target/dist --set runs=3)
+  if [[ $tier == release ]]; then
+    dpkg-deb --extract "$artifacts"/etcd-server_*.deb "$work/dynamic"
+    options+=(--bin "$work/dynamic/usr/bin" --set runs=3)
+  fi
   scenarios doctor default "${options[@]}"
 }
 

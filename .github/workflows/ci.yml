@@ -29,8 +29,9 @@ jobs:
       names: ${{ steps.list.outputs.names }}
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+      # A hosted runner cannot boot the kubeadm lab.
       - id: list
-        run: echo "names=$(.ci/run --parts | jq --raw-input --null-input --compact-output '[inputs] - ["build"]')" >>"$GITHUB_OUTPUT"
+        run: echo "names=$(.ci/run --parts | grep -v ^lab- | jq --raw-input --null-input --compact-output '[inputs] - ["build"]')" >>"$GITHUB_OUTPUT"
 
   release:
     needs: [build, parts]
