@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::{read, root};
+use crate::{read, root, rust_source};
 
 /// The text between the first two double quotes.
 fn quoted(text: &str) -> Option<&str> {
@@ -36,4 +36,18 @@ fn every_story_of_the_api_server_has_a_stage() {
     for variable in variables {
         assert!(read(".ci/stages.sh").contains(&format!(" {variable}=")), "no stage sets {variable}");
     }
+}
+
+/// The stage `long-tests` skips every test with this word in its name.
+#[test]
+fn every_long_test_has_a_stage() {
+    let source = rust_source("crates") + &rust_source("tests/suites");
+    let signatures = source
+        .split("\n#[ignore = \"long\"]")
+        .skip(1)
+        .filter_map(|rest| rest.split('(').next());
+    let skipped: Vec<&str> = signatures
+        .filter(|text| text.contains("needs_") && !text.contains("fn needs_"))
+        .collect();
+    assert!(skipped.is_empty(), "rename these tests: {skipped:?}");
 }

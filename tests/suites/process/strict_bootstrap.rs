@@ -79,7 +79,7 @@ async fn an_emptied_member_waits_until_an_operator_adds_it() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn an_added_voter_that_no_quorum_confirms_needs_the_operator() {
+async fn an_added_voter_that_no_quorum_confirms_waits_for_the_operator() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = strict(dir.path(), &[3, 3, 3, 4]);
     (0..3).for_each(|index| cluster.restart(index));
