@@ -143,6 +143,9 @@ impl TestCa {
             revoked_certs: vec![revoked],
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
-        std::fs::write(self.path(list), params.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
+        // A member may be reading the list for an earlier connection.
+        let temporary = self.path("list.tmp");
+        std::fs::write(&temporary, params.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
+        std::fs::rename(temporary, self.path(list)).unwrap();
     }
 }
