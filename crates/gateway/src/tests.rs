@@ -28,6 +28,7 @@ struct Fake {
     /// The messages that a stream sends.
     responses: Vec<Bytes>,
     not_ready: bool,
+    is_leaderless: bool,
 }
 
 impl Rpc for Fake {
@@ -83,7 +84,7 @@ impl StatusSource for Fake {
         Versions::default()
     }
     fn has_leader(&self) -> bool {
-        true
+        !self.is_leaderless
     }
     fn is_learner(&self) -> bool {
         self.not_ready
@@ -359,6 +360,21 @@ async fn endpoints_report_a_member_that_is_not_ready() {
     }
     let version = text(send(&http, get("/version")).await).await;
     assert_eq!(version, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#);
+}
+
+#[tokio::test]
+async fn only_the_serializable_health_check_passes_without_a_leader() {
+    let (http, _) = http(
+        Fake {
+            is_leaderless: true,
+            ..Fake::default()
+        },
+        Options::default(),
+    );
+    for (path, status) in [("/health", 503), ("/health?serializable=true", 200)] {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        assert_eq!(send(&http, request).await.status(), status, "{path}");
+    }
 }
 
 #[tokio::test]

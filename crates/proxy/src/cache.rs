@@ -179,6 +179,16 @@ mod tests {
     }
 
     #[test]
+    fn a_read_from_before_a_write_does_not_fill_the_entry_of_a_later_read() {
+        let (cache, read) = (Cache::default(), request("a", ""));
+        let early = miss(&cache, "t", &read).unwrap();
+        cache.invalidate(&[interval("a", "")]);
+        let _later = miss(&cache, "t", &read).unwrap();
+        cache.fill(early, &"from before the write".into());
+        assert!(miss(&cache, "t", &read).is_some());
+    }
+
+    #[test]
     fn intervals_overlap() {
         for (a, b, expected) in [
             (("a", ""), ("a", ""), true),

@@ -246,6 +246,20 @@ mod tests {
     }
 
     #[test]
+    fn a_lease_shows_only_its_keys_in_the_namespace() {
+        let with_keys = |keys: &[&'static str]| {
+            let response = LeaseTimeToLiveResponse {
+                keys: keys.iter().map(|key| Bytes::from(*key)).collect(),
+                ..LeaseTimeToLiveResponse::default()
+            };
+            Bytes::from(response.encode_to_vec())
+        };
+        let namespace = Namespace::new("a/").unwrap();
+        let stripped = namespace.strip_response(Method::LeaseTimeToLive, with_keys(&["a/own", "b/secret"]));
+        assert_eq!(stripped.unwrap(), with_keys(&["own"]));
+    }
+
+    #[test]
     fn quotas_cannot_be_set_under_a_prefix() {
         let put = PutRequest {
             key: quotas::KEY.into(),

@@ -163,6 +163,22 @@ mod tests {
     }
 
     #[test]
+    fn at_the_maximum_number_only_existing_quotas_can_be_set() {
+        let mut settings = Settings::default();
+        let mut set = |number: usize| {
+            let limits = Limits {
+                bytes: None,
+                keys: Some(1),
+                warn: false,
+            };
+            settings.set(number.to_string().into_bytes(), limits)
+        };
+        assert!((0..MAX_QUOTAS).all(|number| set(number) == Ok(None)));
+        assert!(set(MAX_QUOTAS).unwrap_err().contains("at most"));
+        assert!(set(0).unwrap().is_some());
+    }
+
+    #[test]
     fn invalid_settings_say_why() {
         let quotas = |list: &str| format!(r#"{{"version":1,"quotas":[{list}]}}"#);
         for (value, reason) in [

@@ -25,6 +25,7 @@ const PUT: MethodId = 1;
 const WATCH: MethodId = 2;
 const AUTHENTICATE: MethodId = 3;
 const HEALTH: MethodId = 4;
+const KEEP_ALIVE: MethodId = 5;
 
 #[derive(Default)]
 struct State {
@@ -57,6 +58,7 @@ impl Service for Server {
             ("etcdserverpb.KV", "Range") => Route::Unary(RANGE),
             ("etcdserverpb.KV", "Put") => Route::Unary(PUT),
             ("etcdserverpb.Watch", "Watch") => Route::Stream(WATCH),
+            ("etcdserverpb.Lease", "LeaseKeepAlive") => Route::Stream(KEEP_ALIVE),
             ("etcdserverpb.Auth", "Authenticate") => Route::Unary(AUTHENTICATE),
             ("grpc.health.v1.Health", "Check") if self.ignores_probes.load(Ordering::SeqCst) => Route::Unary(HEALTH),
             ("etcdserverpb.KV", _) => Route::UnknownMethod,
@@ -113,11 +115,14 @@ impl Service for Server {
 
     fn stream(
         &self,
-        _: MethodId,
+        method: MethodId,
         _: Context,
         mut requests: MessageReceiver,
         responses: MessageSender,
     ) -> BoxFuture<Result<(), http2::Status>> {
+        if method == KEEP_ALIVE {
+            return Box::pin(renew(self.calls.fetch_add(1, Ordering::SeqCst) == 0, requests, responses));
+        }
         let this = self.clone();
         Box::pin(async move {
             while let Some(request) = requests.message().await? {
@@ -155,6 +160,25 @@ impl Service for Server {
             Ok(())
         })
     }
+}
+
+async fn renew(
+    is_overloaded: bool,
+    mut requests: MessageReceiver,
+    responses: MessageSender,
+) -> Result<(), http2::Status> {
+    while let Some(request) = requests.message().await? {
+        if is_overloaded {
+            return Err(http2::Status::new(http2::Code(Code::ResourceExhausted as u8), "overloaded"));
+        }
+        let id = LeaseKeepAliveRequest::decode(request).unwrap().id;
+        let response = LeaseKeepAliveResponse { id, ttl: 60, header: None };
+        responses
+            .send(Encoded::message(&response))
+            .await
+            .map_err(|_| http2::Status::canceled())?;
+    }
+    Ok(())
 }
 
 struct NoEndpoints;
@@ -451,4 +475,12 @@ async fn too_many_pings_doubles_keepalive_interval() {
     assert!(result.is_err(), "{result:?}");
     // Every 10 s, every 20 s, and then every 40 s.
     assert_eq!(server.start_revisions.lock().len(), 3);
+}
+
+#[tokio::test]
+async fn a_lease_is_renewed_after_an_overload() {
+    let (_server, address, _task) = start().await;
+    let mut keeper = client::internal::LeaseKeeper::new(&client(&[&address], |_| {}));
+    keeper.renew(7);
+    assert_eq!(keeper.next().await.unwrap().0.ttl, 60);
 }

@@ -240,6 +240,18 @@ fn auto_join_needs_peer_certificates() {
     assert!(member.log_text().contains("--auto-join-insecure"), "{}", member.log_text());
 }
 
+#[test]
+fn auto_join_refuses_a_peer_url_without_tls_despite_certificates() {
+    let (dir, ca) = (tempfile::tempdir().unwrap(), TestCa::new());
+    ca.issue_with_usages("member", &["127.0.0.1"], vec![ServerAuth, ClientAuth], 1);
+    let mut spec = MemberSpec::new(dir.path()).with(&["--auto-join"]);
+    let certificates = ca.mtls_flags("member").into_iter().filter(|(name, _)| name.starts_with("peer-"));
+    spec.extra.extend(certificates.map(|(name, value)| format!("--{name}={value}")));
+    let mut member = spec.spawn();
+    assert_eq!(member.wait_for_exit(WAIT_TIMEOUT).code(), Some(1));
+    assert!(member.log_text().contains("needs https peer URLs"), "{}", member.log_text());
+}
+
 /// The leader could not verify such an applicant, and would send it the database in plain text.
 #[tokio::test]
 async fn a_certificate_for_the_peer_port_admits_no_member_at_a_url_without_tls() {

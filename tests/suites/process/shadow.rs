@@ -74,6 +74,7 @@ async fn a_shadow_does_not_start_as_a_voter() {
         let mut shadow = spec.spawn();
         assert!(!shadow.wait_for_exit(WAIT_TIMEOUT).success());
         assert!(shadow.log_text().contains(reason), "{}", shadow.log_text());
+        std::fs::remove_file(&spec.log).unwrap();
     }
     assert!(!spec.data.join("member/wal").exists());
 }

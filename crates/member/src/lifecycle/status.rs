@@ -50,3 +50,30 @@ pub fn reported_members(cluster: &Cluster, progress: &Progress) -> Vec<Member> {
     }
     members
 }
+
+#[cfg(test)]
+mod tests {
+    use api::{ClusterId, RaftIndex};
+
+    use super::*;
+    use crate::cluster::State;
+
+    #[test]
+    fn unstarted_members_are_not_reported_during_a_replay() {
+        let state = State {
+            members: [(
+                1,
+                Member {
+                    id: 1,
+                    ..Member::default()
+                },
+            )]
+            .into(),
+            ..State::default()
+        };
+        let (cluster, progress) = (Cluster::new(ClusterId(1), MemberId(1), state), Progress::default());
+        assert_eq!(reported_members(&cluster, &progress).len(), 1);
+        progress.set_committed(RaftIndex(9));
+        assert_eq!(reported_members(&cluster, &progress), []);
+    }
+}

@@ -179,6 +179,11 @@ fn the_rivals_are_the_predecessor_and_its_other_successors() {
         assert!(rivals.include(&forced_etcd().found, None));
         assert!(rivals.include(&recovered().found, Some(&lineage())));
         assert!(!rivals.include(&recovered().found, None));
+        let alone = Lineage::new(NEW, MemberId(11), predecessor(OLD, 1, &[1]), &[]);
+        assert!(
+            rivals.include(&recovered().found, Some(&alone)),
+            "a survivor that knew no other member"
+        );
         let twin = Rivals {
             successor: Some(MemberId(11)),
             ..rivals

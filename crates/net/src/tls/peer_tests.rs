@@ -220,6 +220,10 @@ fn sans_must_match_the_source_address() {
         check_source_address(&identity(&[], &["10.0.0.1", "10.0.0.2"]), local).unwrap_err(),
         "x509: certificate is valid for 10.0.0.1, 10.0.0.2, not 127.0.0.1"
     );
+    assert!(
+        check_source_address(&identity(&["*.ocalhost"], &[]), local).is_err(),
+        "a wildcard matches only at a dot"
+    );
     let refused = check_source_address(&identity(&["nosuch.invalid"], &[]), local).unwrap_err();
     assert!(
         refused.starts_with("tls: \"127.0.0.1\" does not match any of DNSNames [\"nosuch.invalid\"]"),

@@ -340,3 +340,17 @@ fn a_transfer_that_another_has_replaced_fails_and_is_not_delivered() {
         );
     });
 }
+
+#[test]
+fn parts_from_an_earlier_term_are_refused() {
+    run(async {
+        let members = cluster(3).await;
+        for (sender, term, arrives) in [(&members[0], 3, true), (&members[1], 2, false)] {
+            let (_writer, image) = image(1);
+            let mut message = snapshot_message(sender.id, members[2].id);
+            message.term = Some(term);
+            sender.transport.send_snapshot(message, image.with_parts(1, |_| Ok(chunk(0))));
+            assert_eq!(outcome(sender).await, arrives, "term {term}");
+        }
+    });
+}

@@ -3,12 +3,14 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command};
 
+use api::pb::etcdserverpb as pb;
 use testkit::cluster::named_spec;
 use testkit::member::{MemberSpec, Signal, etcd_binary};
 use testkit::ports::free_port;
 use testkit::wait::WAIT_TIMEOUT;
 
 use super::{begin, binary, etcdctl, eventually, output};
+use crate::client_failover::{client_of, in_time, put};
 
 #[test]
 fn a_job_reads_its_predecessors_writes_at_the_revision_of_its_lock() {
@@ -191,6 +193,37 @@ fn a_mirror_from_the_first_revision_copies_a_compacted_source() {
     assert_eq!(output(&source, &["compaction", "2"]), "compacted revision 2\n");
     let mut mirror = begin(&source, &["make-mirror", "--rev=1", &destination.endpoint]);
     let is_copied = eventually(|| output(&destination, &["get", "key"]) == "key\nvalue\n");
+    mirror.kill().unwrap();
+    let printed = mirror.wait_with_output();
+    assert!(is_copied, "{printed:?}");
+}
+
+#[tokio::test]
+async fn a_mirror_has_the_writes_between_the_pages_of_its_first_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, destination] = [0, 1].map(|index| named_spec(dir.path(), index).start());
+    let (client, keys) = (client_of(&[&source]), Vec::from_iter((0..1001).map(|number| format!("z{number}"))));
+    futures_util::future::join_all(keys.iter().map(|key| put(&client, key, ""))).await;
+    let mut mirror = begin(&source, &["make-mirror", &destination.endpoint]);
+    // These keys belong to the first page. The last key is on the second.
+    let (copy, last) = (
+        client_of(&[&destination]),
+        pb::RangeRequest {
+            key: "z999".into(),
+            ..Default::default()
+        },
+    );
+    let write_while_copying = async {
+        for number in 0.. {
+            put(&client, &format!("a{number}"), "").await;
+            if copy.range(&last).await.unwrap().count == 1 {
+                break;
+            }
+        }
+    };
+    in_time(write_while_copying).await;
+    let list = |member| output(member, &["get", "--prefix", "--keys-only", "a"]);
+    let is_copied = eventually(|| list(&destination) == list(&source));
     mirror.kill().unwrap();
     let printed = mirror.wait_with_output();
     assert!(is_copied, "{printed:?}");

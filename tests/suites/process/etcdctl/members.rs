@@ -119,6 +119,27 @@ async fn prune_and_replace_rely_on_no_voter_that_is_down() {
 }
 
 #[tokio::test]
+async fn replace_believes_the_peers_of_a_member_with_an_unreachable_client_url() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), None);
+    cluster.leader().await;
+    cluster.kill(0);
+    let unreachable = format!("http://127.0.0.1:{}", free_port());
+    let arguments = cluster.specs[0].arguments.as_mut().unwrap();
+    arguments.push(format!("--advertise-client-urls={unreachable}"));
+    cluster.restart(0);
+    let member = cluster.members[1].as_ref().unwrap();
+    let is_published = async || ensure(run(member, &["member", "list"]).1.contains(&unreachable), "the old URL");
+    until(is_published, || cluster.log(0)).await;
+    wait_for_active_peers(member, 2).await;
+    let (_, printed) = run(
+        member,
+        &["member", "replace", "m0", "--peer-urls", &peer_url(&cluster.specs[0]), "--dry-run"],
+    );
+    assert!(printed.contains("runs at that address"), "{printed}");
+}
+
+#[tokio::test]
 async fn replace_promotes_no_learner_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let (voter, mut learner) = (MemberSpec::new(dir.path()), named_spec(dir.path(), 1));

@@ -159,7 +159,8 @@ pub async fn goaway_after(frames: &[Vec<u8>], code: u32) {
     for frame in frames {
         peer.send(frame).await;
     }
-    peer.expect_goaway(code).await;
+    let closed = tokio::time::timeout(std::time::Duration::from_secs(30), peer.expect_goaway(code));
+    closed.await.expect("a GOAWAY");
 }
 
 pub async fn reset_after(frames: &[Vec<u8>], stream: u32, code: u32) {
