@@ -193,3 +193,43 @@ async fn value(client: &Client, key: Bytes, revision: i64, is_confirmed: bool) -
         "object": object.map(|object| object.to_json()),
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use api::pb::quorate::ReportResponse;
+    use doctor::{Evidence, Probe};
+
+    use super::*;
+
+    /// Member 1 of the examined cluster, and member 2 of another one.
+    struct TwoClusters;
+
+    impl Source for TwoClusters {
+        async fn examine(&self, _: bool) -> Evidence {
+            let probe = |id: &str, cluster_id: &str| Probe {
+                report: Some(ReportResponse {
+                    id: id.to_owned(),
+                    cluster_id: cluster_id.to_owned(),
+                    ..ReportResponse::default()
+                }),
+                ..Probe::default()
+            };
+            Evidence {
+                cluster_id: "own".to_owned(),
+                probes: vec![probe("1", "own"), probe("2", "other")],
+                ..Evidence::default()
+            }
+        }
+
+        async fn client(&self) -> Result<Client, String> {
+            Err("no member runs".to_owned())
+        }
+    }
+
+    #[tokio::test]
+    async fn the_console_shows_no_report_of_another_cluster() {
+        let shown = cluster(&TwoClusters, &RefCell::default(), true).await;
+        let ids = Vec::from_iter(shown["reports"].as_array().unwrap().iter().map(|report| &report["id"]));
+        assert_eq!(ids, ["1"]);
+    }
+}

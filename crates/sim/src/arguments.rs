@@ -42,7 +42,7 @@ pub fn usage() -> String {
 
 impl Arguments {
     /// Returns `None` for an unknown flag, or a missing or invalid value.
-    pub fn parse() -> Option<Arguments> {
+    pub fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
         let mut parsed = Arguments {
             seeds: 100,
             from: 1,
@@ -54,7 +54,6 @@ impl Arguments {
             canaries: 0,
             report: None,
         };
-        let mut args = std::env::args().skip(1);
         while let Some(name) = args.next() {
             match name.as_str() {
                 "--backups" => parsed.backups = true,
@@ -128,4 +127,30 @@ pub fn replay_command(seed: u64, settings: &Settings) -> String {
         command += &format!(" --without {}", settings.without.join(","));
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_printed_command_replays_the_same_run() {
+        let settings = Settings {
+            members: Some(5),
+            seconds: Some(7),
+            until: Some(1234),
+            planted: Some(InjectedBug::CompactedTooMuch),
+            operations: Some(Operations::Restore),
+            quota: Some(4096),
+            long_delays: true,
+            gray: true,
+            damage: true,
+            without: PARTS[..2].to_vec(),
+        };
+        let command = replay_command(4711, &settings);
+        let words = command.strip_prefix("cargo run --bin sim -- ").unwrap().split(' ');
+        let parsed = Arguments::parse(words.map(str::to_owned)).unwrap();
+        assert_eq!((parsed.from, parsed.seeds), (4711, 1));
+        assert_eq!(format!("{:?}", parsed.settings), format!("{settings:?}"));
+    }
 }

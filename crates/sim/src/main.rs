@@ -19,7 +19,7 @@ use summary::Summary;
 static SEED: AtomicU64 = AtomicU64::new(0);
 
 fn main() -> ExitCode {
-    let Some(arguments) = Arguments::parse() else {
+    let Some(arguments) = Arguments::parse(std::env::args().skip(1)) else {
         eprintln!("{}", arguments::usage());
         return ExitCode::from(2);
     };

@@ -103,6 +103,12 @@ mod tests {
     use crate::Target;
 
     #[test]
+    fn an_international_host_name_is_converted_for_dns() {
+        let location = super::Location::parse("https://Bücher.example/prod").unwrap();
+        assert_eq!(location.url.host_str(), Some("xn--bcher-kva.example"));
+    }
+
+    #[test]
     fn secrets_appear_in_no_message() {
         let target = Target::open("s3://key:hunter2@bucket/prod?endpoint=http://127.0.0.1:1&regoin=hunter2").unwrap();
         assert_eq!(target.to_string(), "s3://bucket/prod");
