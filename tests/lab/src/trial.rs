@@ -164,6 +164,9 @@ fn run_with_clients(
         return Ok(());
     }
     let counted = sessions.count_harm(run_faults);
+    if !site.trial.is_control {
+        outcome.violations.extend(sessions.wrong_events());
+    }
     if site.scenario().checks.iter().any(Check::judges_clients) {
         outcome.spoiled = sessions.overload();
     }

@@ -43,11 +43,14 @@ pub fn run(site: &Site, groups: &[Vec<Step>], target: u8, outcome: &mut Outcome)
     }
     let findings = OnceLock::new();
     let diagnose = || {
-        findings.get_or_init(|| ask_doctor(site, target, flags));
-        site.shut_down();
+        if !site.is_aborted() {
+            // After the shutdown, the site would discard an error.
+            site.report("the doctor", ask_doctor(site, target, flags).map(|found| drop(findings.set(found))));
+            site.shut_down();
+        }
     };
     let result = run_groups(site, &History::default(), groups, &diagnose);
-    let Some(findings) = findings.into_inner().transpose()? else {
+    let Some(findings) = findings.into_inner() else {
         return result.and(Err(anyhow::anyhow!("the last step cannot last; add `wait`")));
     };
     let expected = first.replace("TARGET", &format!("m{target}"));

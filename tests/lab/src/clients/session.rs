@@ -44,6 +44,8 @@ pub struct Session {
     /// Those that it has not lost.
     pub leases: Vec<i64>,
     pub harm: Harm,
+    /// The first event that a watch has repeated or skipped, if the library cannot be the cause.
+    pub wrong_event: Option<String>,
 }
 
 impl Session {
@@ -55,6 +57,7 @@ impl Session {
             streams: BTreeMap::new(),
             leases: Vec::new(),
             harm: Harm::default(),
+            wrong_event: None,
         }
     }
 
@@ -87,8 +90,12 @@ impl Session {
         let position = stream.position_at(now);
         // An observer may skip proclamations.
         if number <= position || number > position + 1 && stream.source != ELECTION {
-            self.harm
-                .count(Kind::UnexpectedResponses, format!("{name}: event {number} after {position}"));
+            let text = format!("{name}: event {number} after {position}");
+            // These resume a watch exactly. An observer reads the current leader again.
+            if ["clientv3", "etcdctl"].contains(&self.route.library) && stream.source != ELECTION {
+                self.wrong_event.get_or_insert_with(|| text.clone());
+            }
+            self.harm.count(Kind::UnexpectedResponses, text);
         }
         stream.events.push((number, now));
         Ok(())
@@ -155,7 +162,8 @@ impl Session {
             if call.error.is_empty() {
                 continue;
             }
-            let after = since_fault(call.start);
+            // Another fault may have begun during the call.
+            let after = since_fault(call.start).min(since_fault(call.end.unwrap_or(call.start)));
             let text = format!("{} after {:.1} s: {}", call.method, after.as_secs_f64(), call.error);
             self.harm.count(Kind::FailedCalls, text.clone());
             self.harm
@@ -207,6 +215,28 @@ mod tests {
             [1, 0, 1]
         );
         assert_eq!(["event s 1", "event s 3"].map(|last| unexpected(ELECTION, last)), [1, 0]);
+    }
+
+    #[test]
+    fn only_a_gap_or_a_repeat_in_a_watch_is_wrong() {
+        let is_wrong = |source: &str, last: &str| {
+            session(&[&format!("stream s {source}")[..], "event s 1", last])
+                .wrong_event
+                .is_some()
+        };
+        let reports = ["event s 1", "event s 2", "event s 3", "empty s"];
+        assert_eq!(reports.map(|last| is_wrong(TICK, last)), [true, false, true, false]);
+        assert!(!is_wrong(ELECTION, "event s 1"));
+    }
+
+    #[test]
+    fn a_failed_call_belongs_to_a_fault_that_began_during_it() {
+        let mut session = session(&[]);
+        session.next_call(at(0), at(44)).unwrap();
+        session.receive("done 0 closed", at(46)).unwrap();
+        let since_fault = |time: Time| time.checked_sub(at(45)).unwrap_or(time);
+        session.count_calls(&(at(0)..at(60)), &Source::default(), since_fault);
+        assert_eq!(session.harm.last_disruption.unwrap().0, at(1));
     }
 
     #[test]

@@ -111,6 +111,13 @@ impl<'a> Sessions<'a> {
         Ok(())
     }
 
+    /// No fault excuses these, and no comparison.
+    pub fn wrong_events(&self) -> impl Iterator<Item = String> {
+        let describe =
+            |session: &Session| Some(format!("safety: {}, {}", session.route.name, session.wrong_event.as_ref()?));
+        self.sessions.iter().filter_map(describe)
+    }
+
     pub fn count_harm(
         &mut self,
         run_faults: impl FnOnce() -> anyhow::Result<()> + Send,
@@ -162,15 +169,7 @@ impl<'a> Sessions<'a> {
         if site.scenario().has(&Check::NoWorseThanEtcd) {
             self.run_until(|_| site.now() > end + AFTERMATH)?;
         }
-        // That check has seen the calls work even during the fault.
-        if !site
-            .scenario()
-            .checks
-            .iter()
-            .any(|check| matches!(check, Check::UndisturbedAfter(_)))
-        {
-            self.require("work after the fault", |session, _| session.has_worked_since(end))?;
-        }
+        self.require("work after the fault", |session, _| session.has_worked_since(end))?;
         self.calling_since = None;
         Ok(end)
     }
