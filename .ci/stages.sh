@@ -62,6 +62,9 @@ stage_format() { cargo fmt --all --check; }
 stage lint quick test "shellcheck, ruff and mypy" "" "" "python3 shellcheck"
 stage_lint() { PATH=$cache/lint/bin:$PATH .ci/lint scripts; }
 
+stage selftest default test "which results a release keeps" "" "" "git"
+stage_selftest() { .ci/selftest; }
+
 stage workflow default test "actionlint" "" "conda" "shellcheck"
 stage_workflow() {
   from_conda actionlint
@@ -389,6 +392,14 @@ stage_doctor() {
     options+=(--bin "$work/dynamic/usr/bin" --set runs=3)
   fi
   scenarios doctor default "${options[@]}"
+
+  # A control: the lab must notice a doctor that crashes.
+  mkdir -p "$work/crashing"
+  ln -sf "$bin"/{etcd,etcdutl} "$work/crashing/"
+  printf '#!/bin/sh\ncase " $* " in *" doctor "*) exit 101 ;; esac\nexec "%s" "$@"\n' "$bin/etcdctl" >"$work/crashing/etcdctl"
+  chmod +x "$work/crashing/etcdctl"
+  [[ $("$tool/faults" run --bin "$work/crashing" doctor-healthy) == *"FAILED doctor-healthy/"*": the doctor: "* ]] ||
+    { echo "the lab did not report a doctor that crashes"; return 1; }
 }
 
 stage endurance default alone "three minutes of overlapping faults and procedures" "binaries tools etcd37" "root mount netns tun loop" \
@@ -567,7 +578,7 @@ stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-packa
 # The parts of a release, which can run one after another, or after `build` on machines of their own. Each also runs the
 # inputs of its stages. They are sized for an hour on two cores.
 part build binaries
-part checks format lint workflow deny library vet codegen model chart cargo-install
+part checks format lint selftest workflow deny library vet codegen model chart cargo-install
 part rust test long-tests sim-tests faults-tests raft-scripts {shared,mount,loop,strace,ipv6}-tests kills embed sim fuzz
 part clusters bench faults monitoring mixed35 mixed37 shadow golden backup interop encodings clients chart-steps
 part timing harm calm doctor endurance
