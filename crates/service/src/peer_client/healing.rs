@@ -97,9 +97,54 @@ impl Peers {
         }
     }
 
+    /// Repeats a lost request once, because a failure discards the whole copy. A donor closes the connection 5 s after
+    /// it has buffered a part, and on a slow link, that races with the next request.
+    pub(crate) async fn fetch_part(
+        &self,
+        url: &str,
+        cluster: ClusterId,
+        request: &MemberRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let post = || self.post_healing(url, cluster, IMAGE_PATH, request, timeout);
+        match post().await {
+            Err(CallError::Connection(_)) => post().await,
+            result => result,
+        }
+    }
+
     /// A header of the response to `/members`, whatever its status is.
     pub(crate) async fn waiting_header(&self, url: &str, name: HeaderName, timeout: Duration) -> Option<String> {
         let response = self.request(url, &Call::get("/members"), timeout).await.ok()?;
         Some(response.headers.get(name)?.to_str().ok()?.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use net::dial::Dialler;
+    use net::tls::{TlsSettings, Trust};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_part_survives_one_closed_connection() {
+        let donor = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", donor.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut closed, _) = donor.accept().await.unwrap();
+            closed.read_u8().await.unwrap();
+            drop(closed);
+            let (mut open, _) = donor.accept().await.unwrap();
+            open.read_u8().await.unwrap();
+            open.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\npart").await.unwrap();
+            let _ = open.read_to_end(&mut Vec::new()).await;
+        });
+        let peers = Peers::new(Dialler::new(TlsSettings::default(), Trust::Authorities));
+        let part = peers
+            .fetch_part(&url, ClusterId(1), &MemberRequest::default(), Duration::from_secs(60))
+            .await;
+        assert_eq!(part.unwrap(), "part");
     }
 }

@@ -19,7 +19,7 @@ use super::running::RunningMember;
 use super::waiting::Waiting;
 use crate::peer_client::Peers;
 use crate::peer_client::calls::members_from_json;
-use crate::peer_client::healing::{self, IMAGE_PATH, JOIN_PATH, JoinRequest, MemberRequest, PROMOTE_PATH, REPAIR_PATH};
+use crate::peer_client::healing::{self, JOIN_PATH, JoinRequest, MemberRequest, PROMOTE_PATH, REPAIR_PATH};
 
 /// The donor verifies its whole database first, and a hash reads all of it.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -214,7 +214,11 @@ impl Process {
         } else {
             PART_TIMEOUT
         };
-        self.post(&part.donor, part.cluster, IMAGE_PATH, request, timeout).await
+        let call = self.peers.fetch_part(&part.donor, part.cluster, &request, timeout);
+        self.peers
+            .while_responding(&part.donor, call)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn post(
