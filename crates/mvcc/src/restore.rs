@@ -158,7 +158,12 @@ impl RecordLoader {
     }
 
     fn add(&mut self, batch: &mut Vec<IndexEntry<'_>>) {
-        self.index.restore_sized(batch.drain(..), |key, change| self.usage.add(key, change));
+        self.index.restore_sized(batch.drain(..), |key, change| {
+            // A restore bumps the revision with a record of the empty key, which no client can see.
+            if !key.is_empty() {
+                self.usage.add(key, change);
+            }
+        });
     }
 
     fn entry<'k>(

@@ -9,6 +9,12 @@ use testkit::requests::http_post;
 
 use super::{begin, json, run};
 
+fn etcdutl(arguments: &[&str]) -> String {
+    let arguments = Vec::from_iter(arguments.iter().map(Into::into));
+    let call = etcdutl::commands::ETCDUTL.call(&arguments).unwrap();
+    (call.run)(&call.arguments, &call.flags).unwrap()
+}
+
 #[test]
 fn top_and_a_snapshot_agree() {
     let dir = tempfile::tempdir().unwrap();
@@ -33,14 +39,35 @@ fn top_and_a_snapshot_agree() {
     assert!(table.contains(r"/\x1b[2J/") && !table.contains('\x1b'), "{table}");
 
     assert_eq!(run(member, &["snapshot", "save", snapshot]).0, Some(0));
-    let arguments = ["snapshot", "usage", snapshot, "--prefix=/registry/pods/", "-w", "json"].map(Into::into);
-    let call = etcdutl::commands::ETCDUTL.call(&arguments).unwrap();
-    let offline: Value = serde_json::from_str(&(call.run)(&call.arguments, &call.flags).unwrap()).unwrap();
+    let offline = etcdutl(&["snapshot", "usage", snapshot, "--prefix=/registry/pods/", "-w", "json"]);
+    let offline: Value = serde_json::from_str(&offline).unwrap();
     let online = json(member, &["top", "--once", "--interval=100ms", "--prefix=/registry/pods/"]);
     assert_eq!(offline["rows"][0]["name"], "/registry/pods/prod/");
     for field in ["name", "keys", "liveBytes", "historyBytes"] {
         assert_eq!(offline["rows"][0][field], online["rows"][0][field], "{field}");
     }
+}
+
+#[test]
+fn a_bumped_revision_counts_as_no_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = &MemberSpec::new(dir.path()).start();
+    let [snapshot, restored] = ["snapshot", "restored"].map(|name| dir.path().join(name).display().to_string());
+    run(member, &["put", "/only/key", "value"]);
+    assert_eq!(run(member, &["snapshot", "save", &snapshot]).0, Some(0));
+    etcdutl(&[
+        "snapshot",
+        "restore",
+        &snapshot,
+        "--data-dir",
+        &restored,
+        "--bump-revision=1000",
+        "--mark-compacted",
+    ]);
+    let database = format!("{restored}/member/snap/db");
+    let usage: Value = serde_json::from_str(&etcdutl(&["snapshot", "usage", &database, "-w", "json"])).unwrap();
+    let names = Vec::from_iter(usage["rows"].as_array().unwrap().iter().map(|row| &row["name"]));
+    assert_eq!(names, ["/only/"]);
 }
 
 #[test]
