@@ -27,7 +27,11 @@ pub fn translate(arguments: &[String]) -> anyhow::Result<Vec<String>> {
         "" => {
             names.extend(flags.remove("faults").into_iter().flat_map(|list| list.split(',')));
             match (flags.remove("production"), &names[..]) {
-                (Some(_), _) => "production",
+                (Some(_), _) => {
+                    // That profile includes TLS.
+                    flags.remove("tls");
+                    "production"
+                }
                 (None, ["damage"]) => "damage",
                 (None, _) => "smoke",
             }
@@ -145,6 +149,7 @@ mod tests {
             parse("differential -ours /etcd -passwords").scenarios[0].1.profile,
             Profile::Passwords
         );
+        assert_eq!(parse("--etcd /etcd --tls --production").scenarios[0].1.profile, Profile::Production);
         let (_, endurance) = parse("endurance --bin / --members 5 --minutes 9").scenarios.remove(0);
         let random = endurance.random.as_ref().unwrap();
         assert_eq!((endurance.size(), random.minutes, random.window), (5, 9, 180));

@@ -120,8 +120,14 @@ impl Scenario {
         let can_heal = self.profile == Profile::Healing;
         if let Some(random) = &self.random {
             ensure!(
-                can_heal && self.has(&Check::History),
-                "`random` needs the profile `healing`, and `history`"
+                can_heal && self.has(&Check::History) && self.has(&Check::Restraint),
+                "`random` needs the profile `healing`, `history` and `restraint`"
+            );
+            let applies =
+                |check: &Check| matches!(check, Check::History | Check::Liveness | Check::Restraint | Check::Resources);
+            ensure!(
+                self.clients.is_empty() && self.checks.iter().all(applies),
+                "`random` takes no `clients`, and no further checks but `liveness` and `resources`"
             );
             random.only.iter().try_for_each(|name| Kind::from_name(name).map(drop))?;
         }
@@ -138,6 +144,12 @@ impl Scenario {
             "`liveness` needs `history`"
         );
         ensure!(!self.has(&Check::Resources) || self.random.is_some(), "`resources` needs `random`");
+        let diagnoses = self.checks.iter().any(|check| matches!(check, Check::Diagnosis { .. }));
+        ensure!(!diagnoses || self.clients.is_empty(), "`diagnosis` takes no `clients`");
+        ensure!(
+            !self.has(&Check::History) || !diagnoses && !self.has(&Check::KubernetesWorkload),
+            "`history` needs a load of its own, so it excludes `diagnosis` and `kubernetes-workload`"
+        );
         for name in &self.clients {
             ensure!(Route::named(name)?.supports(self.profile), "{name} does not support this profile");
         }

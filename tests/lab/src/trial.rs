@@ -107,7 +107,7 @@ fn run_schedule(trial: &Trial, dir: &Path) -> anyhow::Result<Outcome> {
     outcome.violations.extend(checks::of_journal(&site));
     // An overloaded machine excuses no crash, and no wrong result.
     let is_unsafe = outcome.violations.iter().any(|violation| violation.starts_with("safety"));
-    if is_unsafe || !checks::unexplained_exits(&site).is_empty() {
+    if is_unsafe || !checks::unexplained_exits(&site, Duration::ZERO).is_empty() {
         outcome.spoiled = None;
     }
     print!("{}", site.journal().timeline(Duration::ZERO));
@@ -165,7 +165,7 @@ fn run_with_clients(
     }
     let counted = sessions.count_harm(run_faults);
     if !site.trial.is_control {
-        outcome.violations.extend(sessions.wrong_events());
+        outcome.violations.extend(sessions.wrong_responses());
     }
     if site.scenario().checks.iter().any(Check::judges_clients) {
         outcome.spoiled = sessions.overload();

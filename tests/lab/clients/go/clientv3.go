@@ -25,6 +25,9 @@ type goSession struct {
 	calls  atomic.Int64
 }
 
+// highestRevision is that of all linearizable responses to this process.
+var highestRevision atomic.Int64
+
 // connect uses the keepalive settings of the Kubernetes API server.
 func connect(endpoints []string) *clientv3.Client {
 	config := clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second}
@@ -127,15 +130,31 @@ func (s *goSession) keepAlive(id clientv3.LeaseID) {
 	}()
 }
 
+func (s *goSession) checkRevision(method string, revision, least int64) {
+	if revision < least {
+		s.report("stale", fmt.Sprintf("a %s has revision %d instead of at least %d", method, revision, least))
+	}
+	for highest := highestRevision.Load(); highest < revision && !highestRevision.CompareAndSwap(highest, revision); {
+		highest = highestRevision.Load()
+	}
+}
+
 func (s *goSession) call(method string) (err error) {
 	ctx, cancel := context.WithTimeout(s.Ctx(), callTimeout)
 	defer cancel()
 	number, withLeader := s.calls.Add(1), clientv3.WithRequireLeader(ctx)
+	known := highestRevision.Load()
 	switch method {
 	case "put":
-		_, err = s.Put(ctx, "load", loadValue)
+		var response *clientv3.PutResponse
+		if response, err = s.Put(ctx, "load", loadValue); err == nil {
+			s.checkRevision(method, response.Header.Revision, known+1)
+		}
 	case "get":
-		_, err = s.Get(ctx, "load")
+		var response *clientv3.GetResponse
+		if response, err = s.Get(ctx, "load"); err == nil {
+			s.checkRevision(method, response.Header.Revision, known)
+		}
 	case "local":
 		// The member may refuse these, but that must not harm the other reads on the connection.
 		if number%5 == 0 {

@@ -102,8 +102,10 @@ fn ask_doctor(site: &Site, target: u8, flags: &str) -> anyhow::Result<Vec<Findin
     let rank = |finding: &Finding| ["healthy", "warning", "critical"].iter().position(|it| *it == finding.severity);
     let worst = findings.iter().filter_map(rank).max().unwrap_or(0) as i32;
     let status = output.status.code().context("a signal has ended the doctor")?;
+    // It can have findings without a verdict.
+    const NO_VERDICT: i32 = 3;
     ensure!(
-        status >= worst && (worst > 0 || status == 0),
+        status == worst || worst > 0 && status == NO_VERDICT,
         "the doctor exits with {status} for {findings:?}"
     );
     Ok(findings)

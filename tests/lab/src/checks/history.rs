@@ -2,7 +2,8 @@
 //!
 //! Nothing but a checksum of the keys outlasts a window, so memory stays bounded.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_READER: u32 = 1_000_000;
 /// The generated requests read up to 40 revisions into the past, and the history must hold those.
 const WARM_UP_WRITES: i64 = 100;
+/// How many revisions each member replays in the end. The unoptimized lab would take minutes for a whole random window.
+const REPLAYED_REVISIONS: i64 = 5000;
+/// In a shorter run, a kind of request can be absent by chance.
+const THOROUGH_LENGTH: Duration = Duration::from_secs(20);
 
 /// The revision at which a window begins, and a checksum of all keys at that revision.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -86,7 +91,7 @@ impl Window {
         let recorder = Arc::new(recorder);
         Ok(Window {
             started_at: site.now(),
-            watchers: Watchers::for_all_keys(&endpoints, &recorder, &history),
+            watchers: Watchers::for_all_keys(&endpoints, &recorder, &history, history.first_revision()),
             proxy,
             endpoints,
             recorder,
@@ -166,6 +171,19 @@ impl Window {
         liveness::longest_pause(&site.journal(), &times, self.started_at, self.load_stopped_at)
     }
 
+    /// The live watchers leave a member that fails, so it may not have served any old revision since it returned.
+    fn replay(&self, site: &Site, last: i64) -> anyhow::Result<()> {
+        let first = self
+            .history
+            .first_revision()
+            .max(self.history.compacted() + 1)
+            .max(last - REPLAYED_REVISIONS);
+        let watchers = Watchers::for_all_keys(&site.application_endpoints(), &self.recorder, &self.history, first);
+        site.block_on(watchers.wait_for_revision(last, READ_TIMEOUT))
+            .map(drop)
+            .context("the replay")
+    }
+
     /// Checks the history, every member's keys and the backup. Then deletes the recorded keys, and compacts.
     fn check_safety(mut self, site: &Site, baseline: &mut Baseline) -> anyhow::Result<()> {
         let reader = site
@@ -207,10 +225,16 @@ impl Window {
             hashes.len() == 1,
             "the members' revisions, compact revisions or hashes differ: {hashes:?}"
         );
+        self.replay(site, revision)?;
         if site.profile() == Profile::Healing {
             rehearse_restore(site, &self.history)?;
         }
         self.history.check(&self.calls)?;
+        if self.load_stopped_at - self.started_at > THOROUGH_LENGTH {
+            let kinds: HashSet<_> = self.calls.iter().map(|call| discriminant(&call.request)).collect();
+            ensure!(kinds.len() == 4, "all ranges, puts, deletions or transactions have failed");
+            ensure!(self.history.has_expiries(), "no leased key has expired");
+        }
 
         drop(self.watchers);
         let delete = pb::DeleteRangeRequest {

@@ -68,15 +68,15 @@ pub fn of_journal(site: &Site) -> Vec<String> {
     if checks.contains(&Check::Restraint) {
         violations.extend(restraint::check(&site.journal(), Time::ZERO, site.now()));
     } else {
-        violations.extend(unexplained_exits(site));
+        violations.extend(unexplained_exits(site, Time::ZERO));
     }
     violations
 }
 
-pub fn unexplained_exits(site: &Site) -> Vec<String> {
+pub fn unexplained_exits(site: &Site, from: Time) -> Vec<String> {
     let mut journal = site.journal().clone();
     journal
         .observations
         .retain(|seen| matches!(seen.event, Event::Crashed(_) | Event::Exited { .. }));
-    restraint::check(&journal, Time::ZERO, site.now())
+    restraint::check(&journal, from, site.now())
 }

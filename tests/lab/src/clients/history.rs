@@ -173,6 +173,10 @@ impl History {
         }
     }
 
+    pub fn has_expiries(&self) -> bool {
+        !self.expiries.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
     /// Records that a grant or renewal, sent at `started`, returned a TTL of `seconds`.
     pub fn record_ttl(&self, lease: i64, started: Nanos, seconds: i64) {
         self.leases

@@ -19,6 +19,7 @@
 //!                               a watch that requires a leader begins with "leader"
 //! event STREAM NUMBER           the key's version, or the proclaimed value
 //! empty STREAM                  a watch response without events, which it did not ask for
+//! stale DETAIL                  a linearizable call had an older revision than one that had ended before it began
 //! ended STREAM REASON
 //! lease ID, lost ID
 //! ```

@@ -124,10 +124,10 @@ impl Load {
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Stops and waits until every call has an outcome.
-    pub async fn stop(mut self) -> Arc<Recorder> {
+    /// Stops and waits until every call has an outcome. It passes on a worker's panic.
+    pub async fn stop(self) -> Arc<Recorder> {
         self.stop.store(true, Ordering::Relaxed);
-        while self.tasks.join_next().await.is_some() {}
+        self.tasks.join_all().await;
         self.recorder
     }
 }
@@ -151,9 +151,11 @@ impl Worker {
             calls.spawn(async move {
                 recorder.perform(&client, PROBE, key, Action::Put(value)).await;
             });
-            while calls.try_join_next().is_some() {}
+            while let Some(call) = calls.try_join_next() {
+                call.expect("no panic");
+            }
         }
-        while calls.join_next().await.is_some() {}
+        calls.join_all().await;
     }
 
     async fn write_in_bulk(mut self) {

@@ -44,8 +44,8 @@ pub struct Session {
     /// Those that it has not lost.
     pub leases: Vec<i64>,
     pub harm: Harm,
-    /// The first event that a watch has repeated or skipped, if the library cannot be the cause.
-    pub wrong_event: Option<String>,
+    /// The first stale response, or repeated or skipped event, that the library cannot have caused.
+    pub wrong_response: Option<String>,
 }
 
 impl Session {
@@ -57,7 +57,7 @@ impl Session {
             streams: BTreeMap::new(),
             leases: Vec::new(),
             harm: Harm::default(),
-            wrong_event: None,
+            wrong_response: None,
         }
     }
 
@@ -77,6 +77,7 @@ impl Session {
             "stream" => self.streams.entry(subject.to_owned()).or_default().source = detail.to_owned(),
             "event" => self.receive_event(subject, detail.parse()?, now)?,
             "empty" => self.harm.count(Kind::UnexpectedResponses, format!("{subject}: no events")),
+            "stale" => _ = self.wrong_response.get_or_insert_with(|| arguments.to_owned()),
             "ended" => self.end_stream(subject, detail),
             "lease" => self.leases.push(subject.parse()?),
             "lost" => self.lose_lease(subject.parse()?, "the client gave up"),
@@ -93,7 +94,7 @@ impl Session {
             let text = format!("{name}: event {number} after {position}");
             // These resume a watch exactly. An observer reads the current leader again.
             if ["clientv3", "etcdctl"].contains(&self.route.library) && stream.source != ELECTION {
-                self.wrong_event.get_or_insert_with(|| text.clone());
+                self.wrong_response.get_or_insert_with(|| text.clone());
             }
             self.harm.count(Kind::UnexpectedResponses, text);
         }
@@ -218,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_gap_or_a_repeat_in_a_watch_is_wrong() {
+    fn only_a_stale_response_a_gap_or_a_repeat_is_wrong() {
         let is_wrong = |source: &str, last: &str| {
             session(&[&format!("stream s {source}")[..], "event s 1", last])
-                .wrong_event
+                .wrong_response
                 .is_some()
         };
-        let reports = ["event s 1", "event s 2", "event s 3", "empty s"];
-        assert_eq!(reports.map(|last| is_wrong(TICK, last)), [true, false, true, false]);
+        let reports = ["event s 1", "event s 2", "event s 3", "empty s", "stale get"];
+        assert_eq!(reports.map(|last| is_wrong(TICK, last)), [true, false, true, false, true]);
         assert!(!is_wrong(ELECTION, "event s 1"));
     }
 

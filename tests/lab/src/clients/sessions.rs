@@ -104,6 +104,9 @@ impl<'a> Sessions<'a> {
     /// Fails for what no lack of CPU time explains, so that the trial is not simply repeated.
     pub fn check_defects(&mut self) -> anyhow::Result<()> {
         ensure!(self.proxies.iter_mut().all(Member::is_running), "a proxy has exited");
+        if let Some(wrong) = self.wrong_responses().next() {
+            anyhow::bail!(wrong);
+        }
         for Session { route, harm, .. } in &self.sessions {
             let kind = Kind::UnexpectedResponses as usize;
             ensure!(harm.counts[kind] == 0, "{}, before any fault: {}", route.name, harm.examples[kind]);
@@ -112,9 +115,9 @@ impl<'a> Sessions<'a> {
     }
 
     /// No fault excuses these, and no comparison.
-    pub fn wrong_events(&self) -> impl Iterator<Item = String> {
+    pub fn wrong_responses(&self) -> impl Iterator<Item = String> {
         let describe =
-            |session: &Session| Some(format!("safety: {}, {}", session.route.name, session.wrong_event.as_ref()?));
+            |session: &Session| Some(format!("safety: {}, {}", session.route.name, session.wrong_response.as_ref()?));
         self.sessions.iter().filter_map(describe)
     }
 
@@ -215,6 +218,9 @@ impl<'a> Sessions<'a> {
 
     /// Says so if the members have lacked CPU time, which is a fault of its own.
     pub fn overload(&self) -> Option<String> {
+        if self.site.journal().spans.iter().any(|span| span.effect == Effect::MachineStall) {
+            return Some("the machine has stalled".to_owned());
+        }
         let metric = |suffix| self.site.metric(self.site.bystander(), &format!("{WAL_SYNCS}_{suffix}")).ok();
         let mean = metric("sum")? / metric("count")?;
         (mean > MAX_HEALTHY_SYNC_SECONDS)

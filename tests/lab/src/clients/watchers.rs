@@ -47,9 +47,13 @@ struct Watcher {
 }
 
 impl Watchers {
-    /// Watches all keys from the first revision of `history`, and checks every response against it.
-    pub fn for_all_keys(endpoints: &Endpoints, recorder: &Arc<Recorder>, history: &Arc<History>) -> Watchers {
-        let start_revision = history.first_revision();
+    /// Watches all keys, and checks every response against `history`.
+    pub fn for_all_keys(
+        endpoints: &Endpoints,
+        recorder: &Arc<Recorder>,
+        history: &Arc<History>,
+        start_revision: i64,
+    ) -> Watchers {
         let history = Some((history.clone(), recorder.clone()));
         Watchers::start(endpoints, &history, |number| pb::WatchCreateRequest {
             key: Bytes::from_static(&[0]),

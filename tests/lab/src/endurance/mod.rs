@@ -130,6 +130,7 @@ impl Run<'_> {
             self.progress.first_usage = Usage::highest(site)?;
             println!("at first: {}", self.progress.first_usage);
         }
+        check_exits(site, Duration::ZERO)?;
         let (stop_file, limit) = (site.dir.join("stop"), Duration::from_secs(60 * self.random.minutes));
         for _ in 0..self.random.windows {
             self.progress.is_in_window = true;
@@ -145,11 +146,12 @@ impl Run<'_> {
                 break;
             }
         }
+        let from = site.now();
         for host in site.roster() {
             site.host(host).is_enabled = false;
             site.stop(host, Signal::TERM)?;
         }
-        Ok(())
+        check_exits(site, from)
     }
 
     /// Runs and checks one window, and prints its result. Returns whether the run can continue.
@@ -181,9 +183,7 @@ impl Run<'_> {
         let (pause, mut violations) = window.check(site, &mut self.progress.baseline);
         let usage = self.check_resources(is_upgrade_due);
         violations.splice(..0, site.take_failures());
-        if site.scenario().has(&Check::Restraint) {
-            violations.extend(restraint::check(&site.journal(), from, site.now()));
-        }
+        violations.extend(restraint::check(&site.journal(), from, site.now()));
 
         let totals = &mut self.progress.totals;
         let faults_before = totals.faults;
@@ -240,4 +240,11 @@ impl Run<'_> {
             .extend(violations.iter().map(|violation| format!("window {window}: {violation}")));
         Ok(())
     }
+}
+
+/// For the time before the first window, and after the last.
+fn check_exits(site: &Site, from: Duration) -> anyhow::Result<()> {
+    let exits = crate::checks::unexplained_exits(site, from);
+    anyhow::ensure!(exits.is_empty(), "{}", exits.join("; "));
+    Ok(())
 }
