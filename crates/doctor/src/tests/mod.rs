@@ -204,6 +204,20 @@ fn a_wiped_member_that_leads_a_cluster_of_its_own_is_no_voter() {
 }
 
 #[test]
+fn a_member_of_another_cluster_does_not_stand_in_for_a_dead_one_with_its_id() {
+    let mut evidence = healthy();
+    kill(&mut evidence, 3);
+    evidence.probes.push(Probe {
+        endpoint: "http://other:2379".to_owned(),
+        advertised_by: None,
+        ..probe(3)
+    });
+    report(&mut evidence, 4).cluster_id = "c2".to_owned();
+    let diagnosis = diagnose(&evidence);
+    assert_eq!((diagnosis.failures_tolerated, diagnosis.members[2].state), (Some(0), "down"));
+}
+
+#[test]
 fn a_cause_comes_before_its_effects() {
     let mut evidence = healthy();
     report(&mut evidence, 2).in_flight = vec![InFlight {
