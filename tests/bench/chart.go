@@ -12,25 +12,47 @@ import (
 
 const chartWidth = 720
 
-// chart draws latency against load if the rows have such figures, and otherwise bars.
+// chart draws latency against load or time if the rows have such figures, and otherwise bars.
 func chart(rows []row) []byte {
-	var curves [2][]point
+	if curves := curvesOf(rows, latencyAtRate); len(curves[0]) > 0 {
+		p := newPlot(curves, "requests per second", "p99 of updates (ms)")
+		p.level(float64(slowUpdate.Milliseconds()), `stroke="#cf222e" stroke-dasharray="5 4"`)
+		return p.draw()
+	}
+	if curves := curvesOf(rows, latencyAtSecond); len(curves[0]) > 0 {
+		p := newPlot(curves, "seconds since the compaction was requested", "p99 of each second's writes (ms)")
+		took := rows[slices.IndexFunc(rows, func(r row) bool { return r.name == compactionTime })]
+		for side, values := range took.values {
+			seconds := median(values)
+			p.bar(int(p.x(0)), plotTop+6+18*side, p.x(seconds)-p.x(0), sides[side].color, "compaction: "+number(seconds)+" s")
+		}
+		return p.draw()
+	}
+	return barChart(rows)
+}
+
+type point struct{ x, milliseconds float64 }
+
+// curvesOf returns the medians of the figures whose names have this format, ordered by the number in the name.
+func curvesOf(rows []row, format string) (curves [2][]point) {
 	for _, r := range rows {
-		var rate int
-		if _, err := fmt.Sscanf(r.name, latencyAtRate, &rate); err != nil {
+		var x int
+		if _, err := fmt.Sscanf(r.name, format, &x); err != nil {
 			continue
 		}
 		for side, values := range r.values {
 			if len(values) > 0 {
-				curves[side] = append(curves[side], point{float64(rate), median(values)})
+				curves[side] = append(curves[side], point{float64(x), median(values)})
 			}
 		}
 	}
-	if len(curves[0]) == 0 {
-		return barChart(rows)
+	for _, curve := range curves {
+		slices.SortFunc(curve, byX)
 	}
-	return latencyChart(curves)
+	return curves
 }
+
+func byX(a, b point) int { return cmp.Compare(a.x, b.x) }
 
 type drawing struct{ bytes.Buffer }
 
@@ -75,44 +97,56 @@ func barChart(rows []row) []byte {
 	return d.end()
 }
 
-type point struct{ rate, milliseconds float64 }
+const plotLeft, plotRight, plotTop, plotBottom, decades = 80, chartWidth - 30, 48, 345, 4
 
-// latencyChart has a linear axis for the load, and a logarithmic one from 1 ms to 10 s for the latency.
-func latencyChart(curves [2][]point) []byte {
-	const height, left, right, top, bottom, decades = 400, 80, chartWidth - 30, 48, 345, 4
-	byRate := func(a, b point) int { return cmp.Compare(a.rate, b.rate) }
-	highest := slices.MaxFunc(slices.Concat(curves[0], curves[1]), byRate).rate
-	step := math.Pow(10, math.Floor(math.Log10(highest)))
-	if highest/step < 5 {
+// A plot has a linear horizontal axis, and a logarithmic one from 1 ms to 10 s for the latency.
+type plot struct {
+	*drawing
+	curves   [2][]point
+	from, to float64
+}
+
+func newPlot(curves [2][]point, xLabel, yLabel string) *plot {
+	points := slices.Concat(curves[0], curves[1])
+	lowest, highest := min(0, slices.MinFunc(points, byX).x), slices.MaxFunc(points, byX).x
+	step := math.Pow(10, math.Floor(math.Log10(highest-lowest)))
+	if (highest-lowest)/step < 5 {
 		step /= 2
 	}
-	maxRate := step * math.Ceil(highest/step)
-	x := func(rate float64) float64 { return left + (right-left)*rate/maxRate }
-	y := func(milliseconds float64) float64 {
-		return bottom - (bottom-top)*min(max(math.Log10(milliseconds), 0), decades)/decades
-	}
-
-	d := newDrawing(height, left)
-	level := func(milliseconds float64, style string) {
-		d.add(`<path d="M%d %.0fH%d" %s/>`, left, y(milliseconds), right, style)
-		d.text(left-8, y(milliseconds)+4, "end", number(milliseconds))
-	}
+	p := &plot{newDrawing(plotBottom+55, plotLeft), curves, step * math.Floor(lowest/step), step * math.Ceil(highest/step)}
 	for decade := range decades + 1 {
-		level(math.Pow10(decade), `stroke="#d8dee4"`)
+		p.level(math.Pow10(decade), `stroke="#d8dee4"`)
 	}
-	level(float64(slowUpdate.Milliseconds()), `stroke="#cf222e" stroke-dasharray="5 4"`)
-	for rate := 0.0; rate <= maxRate; rate += step {
-		d.text(x(rate), bottom+20, "middle", number(rate))
+	for x := p.from; x <= p.to; x += step {
+		p.text(p.x(x), plotBottom+20, "middle", number(x))
 	}
-	d.text((left+right)/2, bottom+42, "middle", "requests per second")
-	d.add(`<text transform="translate(22 %d) rotate(-90)" text-anchor="middle">p99 of updates (ms)</text>`, (top+bottom)/2)
-	for side, curve := range curves {
+	p.text((plotLeft+plotRight)/2, plotBottom+42, "middle", xLabel)
+	p.add(`<text transform="translate(22 %d) rotate(-90)" text-anchor="middle">%s</text>`, (plotTop+plotBottom)/2, html.EscapeString(yLabel))
+	return p
+}
+
+func (p *plot) x(value float64) float64 {
+	return plotLeft + (plotRight-plotLeft)*(value-p.from)/(p.to-p.from)
+}
+
+func (p *plot) y(milliseconds float64) float64 {
+	return plotBottom - (plotBottom-plotTop)*min(max(math.Log10(milliseconds), 0), decades)/decades
+}
+
+func (p *plot) level(milliseconds float64, style string) {
+	p.add(`<path d="M%d %.0fH%d" %s/>`, plotLeft, p.y(milliseconds), plotRight, style)
+	p.text(plotLeft-8, p.y(milliseconds)+4, "end", number(milliseconds))
+}
+
+func (p *plot) draw() []byte {
+	for side, curve := range p.curves {
 		var line []string
-		for _, p := range slices.SortedFunc(slices.Values(curve), byRate) {
-			line = append(line, fmt.Sprintf("%.0f,%.0f", x(p.rate), y(p.milliseconds)))
-			d.add(`<circle cx="%.0f" cy="%.0f" r="3" fill="%s"/>`, x(p.rate), y(p.milliseconds), sides[side].color)
+		for _, at := range curve {
+			x, y := p.x(at.x), p.y(at.milliseconds)
+			line = append(line, fmt.Sprintf("%.0f,%.0f", x, y))
+			p.add(`<circle cx="%.0f" cy="%.0f" r="2.5" fill="%s"/>`, x, y, sides[side].color)
 		}
-		d.add(`<polyline points="%s" fill="none" stroke="%s" stroke-width="2"/>`, strings.Join(line, " "), sides[side].color)
+		p.add(`<polyline points="%s" fill="none" stroke="%s" stroke-width="2"/>`, strings.Join(line, " "), sides[side].color)
 	}
-	return d.end()
+	return p.end()
 }

@@ -9,7 +9,31 @@ import (
 	"quorate/tests/harness"
 )
 
-const compactionTimeout = 10 * time.Minute
+const (
+	compactionTimeout = 10 * time.Minute
+	compactionTime    = "longest compaction (s)"
+	latencyAtSecond   = "p99 write in second %d (ms)"
+)
+
+// compaction runs the load of nodes without an incident, and also reports each second, counted from the first compaction.
+func compaction(r run) []figure {
+	t := newTraffic(r)
+	defer t.Close()
+	defer t.logProgress()()
+	check(t.duration() > t.firstCompaction(), "the run would end before the first compaction, after %v", t.firstCompaction())
+	meter := t.startMeter()
+	t.run(func() {})
+	meter.stop()
+	t.verify(t.admin)
+	figures := append(t.outcome(), t.phases(span{}, &meter.idle)...)
+	// The first and the last second are incomplete.
+	for second := secondOf(t.start) + 1; second < secondOf(t.writes.last()); second++ {
+		if writes := t.writes.where(func(other int) bool { return other == second }); len(writes) > 0 {
+			figures = append(figures, figure{fmt.Sprintf(latencyAtSecond, second-secondOf(t.compactions[0].from)), percentile(writes, 99)})
+		}
+	}
+	return figures
+}
 
 // A span has the resolution of a timeline.
 type span struct{ from, to time.Time }
@@ -81,7 +105,7 @@ func (t *traffic) phases(apiServerStart span, idle *timeline) []figure {
 	for _, s := range t.compactions {
 		longest = max(longest, s.to.Sub(s.from).Seconds())
 	}
-	figures := []figure{{"compactions", float64(len(t.compactions))}, {"longest compaction (s)", longest}}
+	figures := []figure{{"compactions", float64(len(t.compactions))}, {compactionTime, longest}}
 	describe := func(name string, includes func(second int) bool) (p99 float64) {
 		writes := t.writes.where(includes)
 		figures = append(figures, figure{"writes " + name, float64(len(writes))})

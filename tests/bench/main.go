@@ -44,6 +44,8 @@ Scenarios, with their default options:
                                   disk, the MB/s of a volume for each member, with iops=3000;
                                   cache, each member's page cache as a percentage of its database, or memory, its limit in MiB;
                                   these two need root and cgroup v1
+  compaction,nodes=1000,seconds=70
+                                  the same load and options without that restart, and the p99 of each second's writes
   outages,nodes=5000,seconds=240  the same load and options, while the leader is killed and a follower is replaced;
                                   with away, a follower is instead killed and stays down for so many seconds
                                   These imitate Kubernetes with minor=37 or 38. From 38, which is the default of kubernetes and
@@ -115,17 +117,18 @@ var scenarios = map[string]scenario{
 	"large": {large, map[string]string{
 		"megabytes": "15000", "kilobytes": "100", "memory": "2048", "rate": "250", "watches": "3", "compact": "300", "seconds": "1800",
 	}},
-	"backup":    {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
-	"replace":   {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
-	"nodes":     {nodes, trafficDefaults("1800")},
-	"outages":   {outages, trafficDefaults("240", "away")},
-	"calibrate": {calibrate, map[string]string{"nodes": "100", "pods": "300", "seconds": "20"}},
-	"etcdctl":   {etcdctl, map[string]string{"calls": "20"}},
+	"backup":     {backup, map[string]string{"megabytes": "2000", "kilobytes": "100"}},
+	"replace":    {replace, map[string]string{"megabytes": "10000", "kilobytes": "100", "link": "125", "rate": "50"}},
+	"nodes":      {nodes, trafficDefaults("5000", "1800")},
+	"compaction": {compaction, trafficDefaults("1000", "70")},
+	"outages":    {outages, trafficDefaults("5000", "240", "away")},
+	"calibrate":  {calibrate, map[string]string{"nodes": "100", "pods": "300", "seconds": "20"}},
+	"etcdctl":    {etcdctl, map[string]string{"calls": "20"}},
 }
 
-func trafficDefaults(seconds string, further ...string) map[string]string {
+func trafficDefaults(nodes, seconds string, further ...string) map[string]string {
 	defaults := map[string]string{
-		"nodes": "5000", "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37",
+		"nodes": nodes, "members": "3", "pace": "100", "bytes": "10000", "seconds": seconds, "compact": "300", "ttl": "3600", "minor": "37",
 		"iops": "3000",
 	}
 	for _, option := range append(further, "catch-up", "churn", "disk", "cache", "memory", "cores") {
