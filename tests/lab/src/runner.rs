@@ -17,6 +17,8 @@ use crate::trial::{Outcome, Trial};
 
 /// How often a run is attempted while the machine, and not the cluster, spoils it.
 const MAX_ATTEMPTS: usize = 6;
+/// While a schedule seems worse than on etcd, both systems run it again, up to this multiple of the scenario's runs.
+const MAX_BATCHES: u64 = 4;
 /// The repetitions follow the other trials, with fewer at once, because those may have overloaded the machine.
 const PARALLEL_REPETITIONS: usize = 2;
 
@@ -26,11 +28,16 @@ pub struct Series {
     /// Without the attempts that were spoiled.
     pub outcomes: Vec<Outcome>,
     spoiled: Vec<String>,
+    batches: u64,
 }
 
 impl Series {
+    fn runs(&self) -> u64 {
+        self.batches * self.first.scenario.runs
+    }
+
     fn missing_runs(&self) -> u64 {
-        let runs = self.first.scenario.runs;
+        let runs = self.runs();
         let wrong = self.outcomes.iter().filter(|outcome| outcome.misdiagnosis.is_some()).count();
         if self.spoiled.len() >= MAX_ATTEMPTS * runs as usize {
             return 0;
@@ -43,7 +50,7 @@ impl Series {
     fn failures(&self) -> Vec<String> {
         let mut failures: Vec<String> = self.outcomes.iter().flat_map(|outcome| outcome.violations.clone()).collect();
         let wrong: Vec<String> = self.outcomes.iter().filter_map(|outcome| outcome.misdiagnosis.clone()).collect();
-        match diagnosis::needed_runs(self.first.scenario.runs, wrong.len()) {
+        match diagnosis::needed_runs(self.runs(), wrong.len()) {
             None => failures.extend(wrong),
             Some(needed) if (self.outcomes.len() as u64) < needed => {
                 failures.extend(
@@ -79,6 +86,7 @@ pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
                 }
             }
         }
+        extend_comparisons(&mut all);
         parallel = parallel.min(PARALLEL_REPETITIONS);
     }
     let mut failures = comparison::report(&all);
@@ -93,6 +101,23 @@ pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// A control follows the series that it belongs to.
+fn extend_comparisons(all: &mut [Series]) {
+    for index in 1..all.len() {
+        let [ours, etcd] = &mut all[index - 1..=index] else { continue };
+        let is_complete = etcd.first.is_control && ours.missing_runs() + etcd.missing_runs() == 0;
+        if is_complete && ours.batches < MAX_BATCHES && comparison::seems_worse(ours, etcd) {
+            println!(
+                "{} seems worse than on etcd after {} runs, so both run again",
+                ours.first,
+                ours.runs()
+            );
+            ours.batches += 1;
+            etcd.batches += 1;
+        }
+    }
 }
 
 fn plan(options: &Options) -> anyhow::Result<Vec<Series>> {
@@ -128,6 +153,7 @@ fn plan(options: &Options) -> anyhow::Result<Vec<Series>> {
                     first,
                     outcomes,
                     spoiled: Vec::new(),
+                    batches: 1,
                 });
             }
         }
@@ -233,4 +259,33 @@ fn run_trial(options: &Options, mut trial: Trial) -> anyhow::Result<Outcome> {
         writeln!(file, "{}", serde_json::to_string(&(trial.to_string(), &outcome))?)?;
     }
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checks::harm::Harm;
+
+    /// The runs of each system, and the counts that are worse in the end. The functions give a run's failed calls.
+    fn compare(ours: fn(usize) -> usize, etcd: fn(usize) -> usize) -> ([usize; 2], usize) {
+        let arguments = ["--bin", "/", "--etcd", "/", "--set", r#"clients=["clientv3-one"]"#, "hiccups"];
+        let mut all = plan(&Options::parse(arguments.into_iter().map(String::from)).unwrap()).unwrap();
+        while let Some(index) = all.iter().position(|series| series.missing_runs() > 0) {
+            let mut harm = Harm::default();
+            harm.counts[0] = [ours, etcd][index](all[index].outcomes.len());
+            all[index].outcomes.push(Outcome {
+                harm: [("clientv3-one".to_owned(), harm)].into(),
+                ..Outcome::default()
+            });
+            extend_comparisons(&mut all);
+        }
+        ([0, 1].map(|index| all[index].outcomes.len()), comparison::report(&all).len())
+    }
+
+    #[test]
+    fn a_comparison_fails_only_if_further_runs_confirm_it() {
+        assert_eq!(compare(|_| 5, |_| 5), ([3, 3], 0));
+        assert_eq!(compare(|_| 13, |run| if run == 4 { 13 } else { 5 }), ([6, 6], 0));
+        assert_eq!(compare(|_| 13, |_| 5), ([12, 12], 1));
+    }
 }

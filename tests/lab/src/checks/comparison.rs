@@ -24,6 +24,15 @@ fn is_worse(ours: &[usize], etcd: &[usize]) -> bool {
     median(ours) > highest + (highest - lowest)
 }
 
+/// The same for any count of any client. Both systems lose a race in some runs, so a few runs prove little.
+pub fn seems_worse(ours: &Series, etcd: &Series) -> bool {
+    ours.first.scenario.clients.iter().any(|client| {
+        let (ours, etcd) = (harms(ours, client), harms(etcd, client));
+        let is_worse = |(kind, _): &(Kind, &str)| is_worse(&sample(&ours, *kind), &sample(&etcd, *kind));
+        !ours.is_empty() && !etcd.is_empty() && KINDS.iter().any(is_worse)
+    })
+}
+
 /// Prints a line for each schedule and client. Returns the counts that are worse than etcd's.
 pub fn report(all: &[Series]) -> Vec<String> {
     let (mut worse, mut compared) = (Vec::new(), 0);

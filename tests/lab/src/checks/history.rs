@@ -178,6 +178,9 @@ impl Window {
             .first_revision()
             .max(self.history.compacted() + 1)
             .max(last - REPLAYED_REVISIONS);
+        if first > last {
+            return Ok(());
+        }
         let watchers = Watchers::for_all_keys(&site.application_endpoints(), &self.recorder, &self.history, first);
         site.block_on(watchers.wait_for_revision(last, READ_TIMEOUT))
             .map(drop)

@@ -116,6 +116,11 @@ impl Route {
         profile == Profile::Plain || is_ours && ["clientv3", "etcdctl"].contains(&self.library)
     }
 
+    /// Whether its library resumes a watch without a gap or a repeat.
+    pub fn resumes_exactly(&self) -> bool {
+        ["clientv3", "etcdctl"].contains(&self.library)
+    }
+
     fn index(&self) -> usize {
         ROUTES.iter().position(|route| route.name == self.name).expect("it is in the table")
     }
