@@ -91,7 +91,7 @@ fn failing_links_to(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Findin
         registered.join(","),
         error.unwrap_or_default()
     );
-    if let Some(found) = wrong_peer_url(member, registered, &failure) {
+    if let Some(found) = wrong_peer_url(cluster, member, registered, &failure) {
         return Some(found);
     }
     if member.state == State::Partitioned {
@@ -123,16 +123,19 @@ fn failing_links_to(cluster: &Cluster<'_>, member: &Member<'_>) -> Option<Findin
 }
 
 /// The finding if a member's flags disagree with its `registered` peer URLs, which explains the `failure` to connect.
-fn wrong_peer_url(member: &Member<'_>, registered: &[String], failure: &str) -> Option<Finding> {
+fn wrong_peer_url(cluster: &Cluster<'_>, member: &Member<'_>, registered: &[String], failure: &str) -> Option<Finding> {
     let own = member
         .flag(ADVERTISED_PEER_URLS)
         .filter(|own| member.info.is_some() && set(own.split(',')) != set(registered.iter().map(String::as_str)));
     if let Some(own) = own {
-        let advice = format!(
+        let mut advice = format!(
             "If its flag is right, run `etcdctl member update {} --peer-urls={}`.",
             member.id,
             urls_for_shell(own)
         );
+        if !cluster.has_leader() {
+            advice += " That needs a quorum. If most hosts have new addresses, see \"Recover from lost addresses\" in the manual.";
+        }
         return Some(warning(
             "wrong-peer-url",
             member,

@@ -66,6 +66,34 @@ fn a_member_that_is_cut_off_is_explained_by_the_error_of_its_links() {
 }
 
 #[test]
+fn a_new_peer_url_cannot_be_registered_without_a_quorum() {
+    let mut evidence = healthy();
+    fail_link(&mut evidence, 1, 3, "connection refused");
+    set(&mut evidence, 1, "etcd_network_peer_received_bytes_total{From=\"3\"}", [5.0; 2]);
+    set(&mut evidence, 3, "etcd_network_peer_received_bytes_total{From=\"1\"}", [5.0; 2]);
+    report(&mut evidence, 3).flags.push(Flag {
+        name: "initial-advertise-peer-urls".to_owned(),
+        value: "http://10.9.9.9:2380".to_owned(),
+    });
+    let advice = |evidence: &Evidence| {
+        let found = diagnose(evidence)
+            .findings
+            .into_iter()
+            .find(|finding| finding.id == "wrong-peer-url");
+        found.unwrap().advice
+    };
+    assert!(
+        advice(&evidence).ends_with("--peer-urls=http://10.9.9.9:2380`."),
+        "{}",
+        advice(&evidence)
+    );
+    for id in 1..=3 {
+        set(&mut evidence, id, "etcd_server_has_leader", [0.0; 2]);
+    }
+    assert!(advice(&evidence).contains("Recover from lost addresses"), "{}", advice(&evidence));
+}
+
+#[test]
 fn a_closed_grpc_connection_is_explained() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
