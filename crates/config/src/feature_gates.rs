@@ -141,8 +141,10 @@ impl FeatureGates {
             return *on;
         }
         let all = if gate.stage == Stage::Alpha { "AllAlpha" } else { "AllBeta" };
+        // An unchanged command line of etcd must not accept the costs of an early commit.
+        let must_be_named = gate.is_generic() || gate.name == Feature::EarlyCommit.name();
         match self.overrides.get(all) {
-            Some(on) if !gate.is_generic() => *on,
+            Some(on) if !must_be_named => *on,
             _ => gate.default(),
         }
     }
@@ -197,7 +199,11 @@ mod tests {
 
     /// With it, a stuck write blocks linearizable reads, and a leader's snapshot can lack acknowledged writes.
     #[test]
-    fn early_commit_is_off_by_default() {
-        assert!(!FeatureGates::default().is_enabled(Feature::EarlyCommit));
+    fn early_commit_is_off_unless_it_is_named() {
+        for (text, is_enabled) in [("", false), ("AllAlpha=true", false), ("AllAlpha=false,EarlyCommit=true", true)] {
+            let mut gates = FeatureGates::default();
+            gates.set(text).unwrap();
+            assert_eq!(gates.is_enabled(Feature::EarlyCommit), is_enabled, "{text}");
+        }
     }
 }
