@@ -47,7 +47,7 @@ pub fn translate(arguments: &[String]) -> anyhow::Result<Vec<String>> {
     if names.is_empty() {
         run.push(scenario.to_owned());
         if scenario == "all-clients" {
-            run.extend(["all-endpoints", "shipped-clients"].map(String::from));
+            run.extend(["all-endpoints", "shipped-clients", "shipped-clients-compacted"].map(String::from));
         }
     }
     for name in names {

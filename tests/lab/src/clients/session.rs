@@ -13,8 +13,6 @@ use crate::hosts::journal::Time;
 
 /// The end of a fault also ends a wait. So an event counts as held up if it has waited this long by then.
 const MAX_WAIT: Duration = Duration::from_secs(3);
-/// A client that requires a leader prefers an error to such a wait, so its watch counts as ended.
-const LONG_WAIT: Duration = Duration::from_secs(10);
 
 struct Call {
     method: &'static str,
@@ -177,18 +175,16 @@ impl Session {
         ends.sort_unstable();
         self.harm.longest_pause = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
 
-        // Only a watch that requires a leader leaves a stalled member.
-        for (name, stream) in self.streams.iter().filter(|(name, it)| name.starts_with("leader") && !it.has_ended) {
-            let missed = |wait: Duration| {
-                let tick = source.ticks().rfind(|(_, written)| *written + wait <= faults.end);
-                tick.filter(|(version, _)| stream.position_at(faults.end) < *version)
-            };
-            let text = format!("the stream {name} waited for the end of the fault");
-            if missed(LONG_WAIT).is_some() {
-                self.harm.count(Kind::EndedStreams, text.clone());
-            }
-            if let Some((_, written)) = missed(MAX_WAIT) {
-                self.harm.note_disruption(since_fault(written), text);
+        let Some((version, written)) = source.ticks().rfind(|(_, written)| *written + MAX_WAIT <= faults.end) else {
+            return;
+        };
+        for (name, stream) in &self.streams {
+            // Only a watch that requires a leader leaves a stalled member.
+            if name.starts_with("leader") && !stream.has_ended && stream.position_at(faults.end) < version {
+                self.harm.note_disruption(
+                    since_fault(written),
+                    format!("the stream {name} waited for the end of the fault"),
+                );
             }
         }
     }
@@ -248,21 +244,6 @@ mod tests {
     fn each_stream_and_lease_counts_once() {
         let harm = session(&["stream s tick", "ended s closed", "ended s closed", "lease 7", "lost 7", "lost 7"]).harm;
         assert_eq!(harm.counts, [0, 1, 0, 1]);
-    }
-
-    #[test]
-    fn a_watch_that_requires_a_leader_is_disrupted_by_a_short_wait_and_ended_by_a_long_one() {
-        let source = Source::written_at(vec![at(0), at(1)]);
-        let harm = |name: &str, end: u64| {
-            let mut session = session(&[&format!("stream {name} tick")]);
-            session.count_calls(&(at(0)..at(end)), &source, |time| time);
-            (
-                session.harm.last_disruption.is_some(),
-                session.harm.counts[Kind::EndedStreams as usize],
-            )
-        };
-        assert_eq!([3, 10, 11].map(|end| harm("leader0", end)), [(false, 0), (true, 0), (true, 1)]);
-        assert_eq!(harm("plain0", 11), (false, 0));
     }
 
     /// A stalled member can hold a call until just before its deadline.

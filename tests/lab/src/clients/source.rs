@@ -20,11 +20,6 @@ pub struct Source {
 }
 
 impl Source {
-    #[cfg(test)]
-    pub fn written_at(written: Vec<Time>) -> Source {
-        Source { written, quiet_version: 0 }
-    }
-
     /// It can be repeated after a timeout, because the comparison keeps an earlier attempt from being applied twice.
     /// Returns the revision.
     pub fn try_write(&mut self, site: &Site, keys: &[&str]) -> anyhow::Result<i64> {
