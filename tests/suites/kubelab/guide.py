@@ -111,6 +111,8 @@ def migrate_and_upgrade(lab, cache, stock, versions, minor):
     assert check in first.path("/etc/kubernetes/manifests/etcd.yaml").read_text()
     guide.run(first, "End the trial")
     on_each("end of the trial", "End the trial", 1, ours=True, version="3.7")
+    # A node is not ready for a while after its member's restart, and kubeadm then refuses to upgrade.
+    first.run("kubectl wait --for=condition=Ready nodes --all --timeout=180s")
     with client.watching("upgrade of Kubernetes"):
         for host in cluster.control_plane:
             serial = served_serial(host)
