@@ -24,7 +24,8 @@ func chart(rows []row) []byte {
 		took := rows[slices.IndexFunc(rows, func(r row) bool { return r.name == compactionTime })]
 		for side, values := range took.values {
 			seconds := median(values)
-			p.bar(int(p.x(0)), plotTop+6+18*side, p.x(seconds)-p.x(0), sides[side].color, "compaction: "+number(seconds)+" s")
+			p.bar(int(p.x(0)), plotTop+6+18*side, p.x(seconds)-p.x(0), sides[side].color, "")
+			p.text(p.x(0)-6, float64(plotTop+18+18*side), "end", "compaction: "+number(seconds)+" s")
 		}
 		return p.draw()
 	}

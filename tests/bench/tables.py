@@ -55,6 +55,15 @@ SMALL_HOST_FIGURES = [
     "largest database (MB)",
     "peak anonymous memory (MiB)",
 ]
+COMPACTION_FIGURES = [
+    "failed writes",
+    "lost leases",
+    "p99 write between compactions (ms)",
+    "p99 write during compactions (ms)",
+    "longest write during compactions (ms)",
+    "longest compaction (s)",
+    "idle CPU between compactions (%)",
+]
 # The most nodes with which each server was seen to keep the p99 of its writes under 250 ms.
 # At 3,500 nodes, an API server also starts within the time limit.
 SMALL_HOST = [("etcd", 350), ("Quorate", 3500), ("Quorate", 7000)]
@@ -116,6 +125,11 @@ def sizing(runs: dict[str, Figures]) -> str:
     return table(header, map(row, SIZES), labels=0)
 
 
+def compaction(own_disk: Figures, cold: Figures) -> str:
+    rows = ([name, *own_disk[name], cold[name].etcd, cold[name].quorate] for name in COMPACTION_FIGURES)
+    return table(["figure", "etcd", "Quorate", "ratio", "etcd, cold", "Quorate, cold"], rows)
+
+
 def distant(default: Figures, early: Figures) -> str:
     rows = ([name, cells.etcd, cells.quorate, early[name].quorate] for name, cells in default.items())
     return table(["request", "etcd", "Quorate", "Quorate with `EarlyCommit`"], rows)
@@ -150,6 +164,7 @@ def render(results: dict[str, str]) -> dict[str, str]:
         "calibration": calibration(runs["calibrate"]),
         # The chart shows the latency at each rate.
         "capacity": compared({name: cells for name, cells in runs["capacity"].items() if not name.startswith("p99 update at")}),
+        "compaction": compaction(runs["compaction"], runs["cold-compaction"]),
         "light": compared(runs["light"]),
         "distant": distant(runs["distant"], runs["distant-early"]),
         "failover": failover(results["failover"]),
