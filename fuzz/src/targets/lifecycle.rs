@@ -298,9 +298,10 @@ impl Driver {
     fn survey(&mut self, urls: &[String], rng: &mut FuzzRng<'_>) -> Survey {
         // A peer mostly repeats itself, and some decisions need several equal surveys.
         if self.responses.is_empty() || rng.one_in(8) {
-            self.responses.clear();
+            // The checks must not see a change in a peer that was not asked.
+            self.responses.retain(|it| !urls.contains(&it.url));
             for Response { url, status } in self.intact.clone() {
-                let received = transmit_status(status, rng);
+                let received = transmit_status(status, rng).filter(|_| self.responses.iter().all(|it| it.url != url));
                 self.responses.extend(received.map(|status| Response { url, status }));
             }
         }
