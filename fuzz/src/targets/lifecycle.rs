@@ -301,8 +301,12 @@ impl Driver {
             // The checks must not see a change in a peer that was not asked.
             self.responses.retain(|it| !urls.contains(&it.url));
             for Response { url, status } in self.intact.clone() {
-                let received = transmit_status(status, rng).filter(|_| self.responses.iter().all(|it| it.url != url));
-                self.responses.extend(received.map(|status| Response { url, status }));
+                let is_kept = self.responses.iter().any(|it| it.url == url);
+                if let Some(status) = transmit_status(status, rng)
+                    && !is_kept
+                {
+                    self.responses.push(Response { url, status });
+                }
             }
         }
         Survey {
