@@ -357,7 +357,10 @@ stage console default test "the web console in Chromium" "binaries go-tools" "" 
 stage_console() { timeout 300 tests/suites/console/run "$bin"; }
 
 stage handbook default test "operator procedures under load" "binaries tools" "root mount netns" "python3 ip jq openssl curl"
-stage_handbook() { timeout 600 tests/suites/handbook/play "$bin" "$tool/faults"; }
+stage_handbook() {
+  timeout 600 tests/suites/handbook/play "$bin" "$tool/faults"
+  timeout 300 tests/suites/handbook/logins "$bin"
+}
 
 stage careless default test "a careless operator installs, renews and rotates" "binaries" "root mount netns" "python3 ip jq curl faketime"
 stage_careless() {

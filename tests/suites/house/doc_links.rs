@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{read, root};
+use crate::{read, root, rust_source};
 
 /// The Markdown pages, relative to the repository root.
 fn pages() -> Vec<PathBuf> {
@@ -87,6 +87,18 @@ fn doc_paths_in_comments_resolve() {
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+#[test]
+fn headings_that_messages_quote_exist() {
+    let manual: String = pages().iter().map(read).collect();
+    let code = rust_source("crates");
+    let quotes = code.match_indices(r#"\" in the manual"#).map(|(end, _)| &code[..end]);
+    let headings: Vec<&str> = quotes.filter_map(|before| Some(before.rsplit_once(r#"\""#)?.1)).collect();
+    assert!(!headings.is_empty(), "no quoted heading was found");
+    for heading in headings {
+        assert!(manual.contains(&format!("# {heading}\n")), "no page has the heading {heading}");
+    }
 }
 
 #[test]
