@@ -64,9 +64,8 @@ COMPACTION_FIGURES = [
     "longest compaction (s)",
     "idle CPU between compactions (%)",
 ]
-# The most nodes with which each server was seen to keep the p99 of its writes under 250 ms.
-# At 3,500 nodes, an API server also starts within the time limit.
-SMALL_HOST = [("etcd", 350), ("Quorate", 3500), ("Quorate", 7000)]
+# For each server, a size that it carries, and twice that.
+SMALL_HOST = [("etcd", 350), ("etcd", 700), ("Quorate", 3500), ("Quorate", 7000)]
 # The percentage of its requests that the load of 30,000 nodes sends. Two cores cannot generate and serve all of them.
 LARGEST_PACE = 60
 # The runs of the sizing table, and the share of the requests that each sends.
@@ -80,7 +79,7 @@ def parse(output: str) -> Figures:
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]], labels: int = 1) -> str:
     def line(cells: Sequence[str]) -> str:
-        grouped = [f"{int(cell):,}" if cell.isdigit() else cell for cell in cells]
+        grouped = [re.sub(r"^\d+(?=\\\*|$)", lambda number: f"{int(number[0]):,}", cell) for cell in cells]
         return f"| {' | '.join(grouped)} |\n"
 
     return line(header) + line(["---"] * labels + ["---:"] * (len(header) - labels)) + "".join(map(line, rows))
