@@ -116,9 +116,10 @@ impl Host {
         Ok(())
     }
 
-    /// The term and index of the last entry that a stopped member would recover at startup. The disk stays unchanged.
-    pub fn log_end(&self) -> Option<(u64, u64)> {
-        let state = disks::read_log_state(&self.disk, &self.config).ok()?;
+    /// The term and index of the last entry that a stopped member would recover even after a power loss. The disk stays
+    /// unchanged.
+    pub fn synced_log_end(&self) -> Option<(u64, u64)> {
+        let state = disks::read_log_state(&self.disk.crash_losing_all(), &self.config).ok()?;
         let (index, term) = state.before;
         let last = state.entries.last();
         Some(last.map_or((term, index), |entry| (entry.term.unwrap_or(0), entry.index.unwrap_or(0))))

@@ -55,7 +55,10 @@ impl Cluster {
         for (_, host) in &members {
             self.hosts[*host].kill(&mut self.rng);
         }
-        let ends = members.iter().filter_map(|(_, host)| Some((self.hosts[*host].log_end()?, *host)));
+        // The survivor can still lose power before it starts, so its unsynced entries do not count.
+        let ends = members
+            .iter()
+            .filter_map(|(_, host)| Some((self.hosts[*host].synced_log_end()?, *host)));
         let Some((_, survivor)) = ends.max() else { return };
         for (member, host) in members.into_iter().filter(|(_, host)| *host != survivor) {
             self.free_host(host, member);

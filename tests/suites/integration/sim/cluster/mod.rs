@@ -140,6 +140,13 @@ fn survivor_forces_new_cluster() {
     );
 }
 
+/// In this run, all logs are equally long at the disaster, but one has not synced its committed tail, and would lose it.
+#[test]
+fn survivor_is_chosen_by_its_synced_log() {
+    let totals = run_passing_seeds(1_318_497_640..1_318_497_641, &Settings::default());
+    assert!(totals.recoveries.contains_key(&RecoveryPath::ClusterForced), "{totals:?}");
+}
+
 /// Guards against a scenario silently dropping out of the simulation.
 #[test]
 #[ignore = "long"]
