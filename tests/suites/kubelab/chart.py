@@ -221,14 +221,14 @@ def upgrade(lab, cache, references):
 
     # As a subchart, that of 0.2.0 had the release's bare name, and ignored the global values.
     run("git", "-C", HERE.parents[2], "archive", "--prefix=oldest/", f"--output={first.path('/root/oldest.tar')}", "ba13d50f", "packaging/helm", "monitoring")
-    first.run("helm uninstall store --wait; kubectl delete pvc --all")
+    first.run("helm uninstall store --wait=legacy; kubectl delete pvc --all")
     first.run("tar -xf oldest.tar; mkdir -p parent/charts; cp -RL oldest/packaging/helm parent/charts/quorate")
     dependency = {"name": "quorate", "alias": "etcd", "version": "*"}
     first.path("/root/parent/Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}))
     first.run(f"helm install store parent --set {old_image.replace('image.', 'etcd.image.')},etcd.replicas=1,global.storageClass=ignored --wait")
     before = (names(), store.claims(), store.voters(1))
     first.run("rm -r parent/charts/quorate; cp -R packaging/helm parent/charts/quorate")
-    for command in ("helm upgrade", "helm uninstall store --wait; helm install"):
+    for command in ("helm upgrade", "helm uninstall store --wait=legacy; helm install"):
         first.run(f"{command} store parent --set etcd.replicas=1,global.storageClass=ignored --wait")
         assert (names(), store.claims(), store.voters(1)) == before
     first.path("/root/parent/Chart.yaml").write_text(first.path("/root/parent/Chart.yaml").read_text().replace('"etcd"', '"other"'))

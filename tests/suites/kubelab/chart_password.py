@@ -63,7 +63,7 @@ def password(lab, cache, references):
 
     token = until("a login", lambda: post(0, "auth/authenticate", name="root", password="secret"))["token"]
     store.uninstall()
-    first.run("helm uninstall back --wait; kubectl delete pvc --all")
+    first.run("helm uninstall back --wait=legacy; kubectl delete pvc --all")
     store.follow("Install a cluster")
     ids = store.voters(3)
     assert "invalid auth token" in until("a response", lambda: post(0, "kv/put", token, key="YQ=="))["message"]

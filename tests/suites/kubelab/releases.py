@@ -83,9 +83,9 @@ class Release:
         self.follow("Change values and scale")
 
     def uninstall(self):
-        self.host.run("helm uninstall store --wait --cascade=foreground")
-        # Helm's wait can end early. A new installation would then adopt a StatefulSet that is about to disappear.
-        until("the StatefulSet's deletion", lambda: self.name not in self.objects("statefulsets"))
+        # Helm 4's default way to wait can end or fail early. A new installation would then adopt a StatefulSet that is
+        # about to disappear.
+        self.host.run("helm uninstall store --wait=legacy --cascade=foreground")
 
     def refused(self, command, *phrases):
         """Checks that a command fails with these phrases, and leaves every member's pod alone."""
