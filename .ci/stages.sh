@@ -554,15 +554,19 @@ stage_arm64_build() {
   packaging/combine "$artifacts-image/$(basename "${own[0]/amd64/multi}")" "${own[0]}" "$artifacts-arm64"/*-oci.tar
 }
 
-stage arm64 release test "a cluster of both architectures, under emulation" "arm64-build go-tools" "offline" "python3"
+stage arm64 release test "a cluster of both architectures, under emulation" "arm64-build go-tools" "offline" "python3 cc"
 stage_arm64() { timeout 1200 tests/suites/packaging/arm64 "$bin" "$artifacts-arm64" "$artifacts-image"/*.tar; }
 
 stage arm64-tests release idle "the core crates' unit tests for arm64, under emulation" "arm64-build" "" "$rust"
 stage_arm64_tests() {
-  # The skipped test reserves terabytes of address space, for which QEMU needs more memory than a machine has.
-  CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
-    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu" \
-    filtered_tests --target aarch64-unknown-linux-gnu --lib --package={raft,wal,bolt,backend,mvcc,member,world} -- --skip address_space_
+  local tests=(filtered_tests --target aarch64-unknown-linux-gnu --lib)
+  export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+  export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu"
+  # QEMU 7 keeps a record of every address that was ever mapped, and each simulated file reserves 2 GiB. The limit makes
+  # it reuse addresses, but has room for the files of only a few tests at a time.
+  QEMU_RESERVED_VA=256G RUST_TEST_THREADS=2 "${tests[@]}" --package={raft,wal,bolt,backend,mvcc,member}
+  # Under that limit, QEMU would report a wrong address with SIGBUS. The skipped test reserves terabytes.
+  "${tests[@]}" --package=world -- --skip address_space_
 }
 
 # The longest stories come first.
