@@ -191,7 +191,7 @@ getters! {
     pub(crate) pools: Pools = pools;
     pub(crate) leadership: Leadership = leadership;
     pub(crate) committer: Committer = committer;
-    pub(crate) raft: Combiner<RaftCommand> = raft;
+    pub(crate) raft: Arc<Combiner<RaftCommand>> = raft;
     pub(crate) log: Combiner<LogCommand> = log;
     pub(crate) apply: Combiner<ApplyCommand> = apply;
 }

@@ -3,14 +3,14 @@
 //! Waking a thread costs more than most steps. Invariants, which `loom_model` checks:
 //! - One thread at a time steps the state machine, with the commands in the order in which they were queued.
 //! - No command is stranded: a driver leaves only when it has seen an empty queue under the lock, or has woken the
-//!   state machine's own thread.
+//!   state machine's own thread. Every way to queue a command either does one of these, or leaves it to a [`Batch`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use host::threads::AbortOnPanic;
 
-use super::sync::{Condvar, Mutex};
+use super::sync::{Condvar, Mutex, after_ready_tasks};
 
 pub(crate) trait Machine: Send + 'static {
     type Command: Send;
@@ -38,7 +38,26 @@ struct Queue<C> {
     delayed: Option<(Instant, C)>,
     /// A thread is stepping the state machine, or there is none.
     driven: bool,
+    /// A task will flush the commands that are waiting now.
+    flush_scheduled: bool,
     closed: bool,
+}
+
+impl<C> Queue<C> {
+    /// Returns whether the caller has to get the state machine stepped. A closed queue drops the command.
+    fn push(&mut self, command: C) -> bool {
+        if self.closed {
+            return false;
+        }
+        self.waiting.push(command);
+        !self.driven
+    }
+
+    /// Moves the waiting commands into the empty `batch`.
+    fn take(&mut self, batch: &mut Vec<C>) {
+        std::mem::swap(&mut self.waiting, batch);
+        self.flush_scheduled = false;
+    }
 }
 
 struct Slot<C> {
@@ -64,6 +83,7 @@ impl<C: Send + 'static> Combiner<C> {
                 waiting: Vec::new(),
                 delayed: None,
                 driven: true,
+                flush_scheduled: false,
                 closed: false,
             }),
             slot: Mutex::new(None),
@@ -71,19 +91,9 @@ impl<C: Send + 'static> Combiner<C> {
         }
     }
 
-    /// Returns the command's position if the state machine is idle. A closed queue drops the command.
-    fn push(&self, command: C) -> Option<usize> {
-        let mut queue = self.queue.lock();
-        if queue.closed {
-            return None;
-        }
-        queue.waiting.push(command);
-        (!queue.driven).then(|| queue.waiting.len() - 1)
-    }
-
     /// Queues a command for the current driver, or for the state machine's own thread.
     pub(crate) fn send(&self, command: C) {
-        if self.push(command).is_some() {
+        if self.queue.lock().push(command) {
             self.wake.notify_one();
         }
     }
@@ -96,7 +106,7 @@ impl<C: Send + 'static> Combiner<C> {
 
     /// Queues a command, and steps the state machine here if it is idle.
     pub(crate) fn execute(&self, command: C) {
-        if self.push(command).is_some() {
+        if self.queue.lock().push(command) {
             self.flush();
         }
     }
@@ -104,19 +114,21 @@ impl<C: Send + 'static> Combiner<C> {
     /// As [`Combiner::execute`], after the tasks that are ready on this thread have run, so that their commands form
     /// one batch. A handler cannot just yield: its connection polls it again before any other.
     pub(crate) fn execute_batched(self: &Arc<Self>, command: C) {
-        if self.push(command) == Some(0) {
-            let combiner = self.clone();
-            tokio::spawn(async move { combiner.flush() });
+        let mut queue = self.queue.lock();
+        if queue.push(command) && !queue.flush_scheduled {
+            queue.flush_scheduled = true;
+            drop(queue);
+            let batch = self.batch();
+            after_ready_tasks(move || drop(batch));
         }
     }
 
-    /// Only queues a command. The caller must call [`Combiner::flush`] afterwards.
-    pub(crate) fn enqueue(&self, command: C) {
-        self.push(command);
+    pub(crate) fn batch(self: &Arc<Self>) -> Batch<C> {
+        Batch { combiner: self.clone() }
     }
 
     /// Steps the state machine here if it is idle and commands wait.
-    pub(crate) fn flush(&self) {
+    fn flush(&self) {
         let mut queue = self.queue.lock();
         if queue.driven || queue.waiting.is_empty() {
             return;
@@ -197,7 +209,7 @@ impl<C: Send + 'static> Combiner<C> {
                 queue.driven = false;
                 return;
             }
-            std::mem::swap(&mut queue.waiting, batch);
+            queue.take(batch);
             drop(queue);
             if batch.is_empty() {
                 break;
@@ -221,6 +233,23 @@ impl<C: Send + 'static> Combiner<C> {
     }
 }
 
+/// Queues commands without stepping the state machine. Dropping it steps an idle state machine on that thread.
+pub(crate) struct Batch<C: Send + 'static> {
+    combiner: Arc<Combiner<C>>,
+}
+
+impl<C: Send + 'static> Batch<C> {
+    pub(crate) fn push(&self, command: C) {
+        self.combiner.queue.lock().push(command);
+    }
+}
+
+impl<C: Send + 'static> Drop for Batch<C> {
+    fn drop(&mut self) {
+        self.combiner.flush();
+    }
+}
+
 /// The caller is the driver until it drops this.
 pub(crate) struct Claim<'c, C: Send + 'static> {
     combiner: &'c Combiner<C>,
@@ -234,7 +263,7 @@ impl<C: Send + 'static> Claim<'_, C> {
         let Slot { machine, batch } = slot.as_mut().expect("`driven` is set while there is no state machine");
         let mut queue = self.combiner.queue.lock();
         if !queue.waiting.is_empty() && is_suitable(&queue.waiting) {
-            std::mem::swap(&mut queue.waiting, batch);
+            queue.take(batch);
             drop(queue);
             machine.run_inline(batch);
         }

@@ -69,23 +69,17 @@ fn model() -> (Model, mpsc::Receiver<u64>) {
 enum Mode {
     Send,
     Execute,
-    /// Enqueued, and flushed every third command and at the end of a round.
-    Enqueue,
+    Batch,
     /// Sent while the caller holds a claim. The caller drives every second command, but never the last of a round.
     Claim,
 }
 
-fn submit(combiner: &Combiner<TestCommand>, caller: usize, number: u64, mode: Mode) {
+fn submit(combiner: &Arc<Combiner<TestCommand>>, caller: usize, number: u64, mode: Mode) {
     let command = TestCommand::From(caller, number);
     match mode {
         Mode::Send => combiner.send(command),
         Mode::Execute => combiner.execute(command),
-        Mode::Enqueue => {
-            combiner.enqueue(command);
-            if number.is_multiple_of(3) || (number + 1).is_multiple_of(PER_ROUND) {
-                combiner.flush();
-            }
-        }
+        Mode::Batch => combiner.batch().push(command),
         Mode::Claim => {
             let claim = combiner.claim();
             combiner.send(command);
@@ -126,13 +120,13 @@ fn stress(tick: Option<Tick<TestCommand>>, mode: fn(usize, u64) -> Mode) -> u64 
     ticks
 }
 
-const MODES: [Mode; 4] = [Mode::Send, Mode::Execute, Mode::Enqueue, Mode::Claim];
+const MODES: [Mode; 4] = [Mode::Send, Mode::Execute, Mode::Batch, Mode::Claim];
 
 #[test]
 fn no_command_is_lost_reordered_or_stranded() {
     assert_eq!(stress(None, |_, _| Mode::Send), 0);
     assert_eq!(stress(None, |_, _| Mode::Execute), 0);
-    assert_eq!(stress(None, |_, _| Mode::Enqueue), 0);
+    assert_eq!(stress(None, |_, _| Mode::Batch), 0);
     assert_eq!(stress(None, |_, _| Mode::Claim), 0);
     assert_eq!(stress(None, |caller, _| MODES[caller % MODES.len()]), 0, "one mode per caller");
     assert_eq!(
@@ -204,4 +198,30 @@ fn callers_do_not_wait_for_a_busy_driver() {
     }
     // The last step must end too: a panic in it would abort the process.
     resume.send(()).expect("the machine is gone");
+}
+
+struct Recorder(mpsc::Sender<u8>);
+
+impl Machine for Recorder {
+    type Command = u8;
+
+    fn run_batch(&mut self, commands: &mut Vec<u8>) {
+        commands.drain(..).for_each(|command| self.0.send(command).unwrap());
+    }
+}
+
+/// The state machine has no thread and no ticks here, so only a flush can step it.
+#[tokio::test]
+async fn a_batched_command_is_flushed_although_others_were_queued_before_it() {
+    let (combiner, (sender, taken)) = (Arc::new(Combiner::new()), mpsc::channel());
+    combiner.install(Recorder(sender));
+    let open = combiner.batch();
+    for round in [0, 10] {
+        open.push(round + 1);
+        combiner.execute_batched(round + 2);
+        combiner.execute_batched(round + 3);
+        assert!(taken.try_recv().is_err(), "the commands of ready tasks form one batch");
+        tokio::spawn(async {}).await.unwrap();
+        assert_eq!(Vec::from_iter(taken.try_iter()), [round + 1, round + 2, round + 3]);
+    }
 }

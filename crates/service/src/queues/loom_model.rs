@@ -1,6 +1,8 @@
 //! Checks the combiner's invariants over the interleavings of a few threads, with loom.
 
-use loom::sync::{Arc, mpsc};
+use std::sync::Arc;
+
+use loom::sync::mpsc;
 use loom::thread;
 
 /// The product's source, compiled against `sync` below.
@@ -10,10 +12,24 @@ mod combiner;
 
 use combiner::{Combiner, Machine};
 
-/// parking_lot's interface on loom's primitives.
+/// The interfaces of parking_lot and of the runtime, on loom's primitives.
 mod sync {
+    use std::cell::RefCell;
     use std::ops::{Deref, DerefMut};
     use std::time::Instant;
+
+    loom::thread_local! {
+        static TASKS: RefCell<Vec<Box<dyn FnOnce()>>> = RefCell::default();
+    }
+
+    pub fn after_ready_tasks(run: impl FnOnce() + 'static) {
+        TASKS.with(|tasks| tasks.borrow_mut().push(Box::new(run)));
+    }
+
+    /// What this thread's event loop does once its callers have yielded.
+    pub fn run_tasks() {
+        TASKS.with(RefCell::take).into_iter().for_each(|run| run());
+    }
 
     pub struct Mutex<T>(loom::sync::Mutex<T>);
     pub struct Guard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
@@ -72,15 +88,13 @@ impl Machine for Recorder {
     }
 }
 
-type Caller = fn(&Combiner<u8>, u8);
+type Caller = fn(&Arc<Combiner<u8>>, u8);
 
-const CALLERS: [Caller; 4] = [
+const CALLERS: [Caller; 5] = [
     |combiner, command| combiner.send(command),
     |combiner, command| combiner.execute(command),
-    |combiner, command| {
-        combiner.enqueue(command);
-        combiner.flush();
-    },
+    |combiner, command| combiner.execute_batched(command),
+    |combiner, command| combiner.batch().push(command),
     |combiner, command| {
         let claim = combiner.claim();
         combiner.send(command);
@@ -107,9 +121,13 @@ fn commands_are_taken_once_and_in_order() {
         check(move || {
             let (combiner, taken, own) = start();
             let other = combiner.clone();
-            let other = thread::spawn(move || second(&other, 3));
+            let other = thread::spawn(move || {
+                second(&other, 3);
+                sync::run_tasks();
+            });
             first(&combiner, 1);
             first(&combiner, 2);
+            sync::run_tasks();
             let mut order = [(); 3].map(|()| taken.recv().unwrap()).to_vec();
             order.retain(|command| *command != 3);
             assert_eq!(order, [1, 2]);
@@ -121,12 +139,36 @@ fn commands_are_taken_once_and_in_order() {
 }
 
 #[test]
+fn no_caller_waits_for_the_batch_of_another() {
+    for caller in CALLERS {
+        check(move || {
+            let (combiner, taken, own) = start();
+            let other = combiner.clone();
+            let other = thread::spawn(move || {
+                let open = other.batch();
+                open.push(1);
+                open
+            });
+            caller(&combiner, 2);
+            sync::run_tasks();
+            while taken.recv().unwrap() != 2 {}
+            drop(other.join().unwrap());
+            combiner.close();
+            own.join().unwrap();
+        });
+    }
+}
+
+#[test]
 fn closing_finishes_queued_commands_while_a_caller_drives() {
     for caller in CALLERS {
         check(move || {
             let (combiner, taken, own) = start();
             let other = combiner.clone();
-            let other = thread::spawn(move || caller(&other, 1));
+            let other = thread::spawn(move || {
+                caller(&other, 1);
+                sync::run_tasks();
+            });
             combiner.send(2);
             combiner.close();
             own.join().unwrap();

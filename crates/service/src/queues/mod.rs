@@ -9,13 +9,21 @@ mod loom_model;
 pub mod pool;
 mod wakeups;
 
+/// The primitives that `loom_model` replaces.
+mod sync {
+    pub(super) use parking_lot::{Condvar, Mutex};
+
+    pub(super) fn after_ready_tasks(run: impl FnOnce() + Send + 'static) {
+        tokio::spawn(async move { run() });
+    }
+}
+
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use member::driver::ApplyCommand;
-use parking_lot as sync;
 
-pub(crate) use combiner::{Combiner, Machine, Tick};
+pub(crate) use combiner::{Batch, Combiner, Machine, Tick};
 pub(crate) use commands::LogCommand;
 pub use commands::{CommitCommand, RaftCommand};
 pub use pool::{Client, Pool, Pools};

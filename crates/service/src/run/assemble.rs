@@ -14,7 +14,6 @@ use member::handles::Handles;
 use member::repair::{Evidence, Files, Quarantine};
 use member::replicate::Replicator;
 use telemetry::log::{self, field};
-use tokio::sync::Notify;
 use world::DynDisk;
 use world::os::OsClock;
 
@@ -27,7 +26,7 @@ use crate::peers::first_contact::Gate;
 use crate::peers::healing::Healing;
 use crate::peers::removal::RemovalMonitor;
 use crate::peers::succession::Succession;
-use crate::peers::transport::{MemberHost, PeerTransport};
+use crate::peers::transport::{Inbound, MemberHost, PeerTransport};
 use crate::report::{self, changes};
 use crate::threads::{Machines, Queues, Settings};
 
@@ -93,7 +92,7 @@ pub fn assemble(opened: Opened) -> Result<Assembled, RunError> {
         disk: settings.disk.clone(),
         snap_dir: settings.snap_dir.clone(),
         removal: removal.clone(),
-        arrived: Notify::new(),
+        inbound: Inbound::default(),
         first_contact: gate.clone(),
     };
     let transport = PeerTransport::start(host, config, incarnation);

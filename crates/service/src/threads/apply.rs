@@ -22,7 +22,7 @@ use world::internal::cold;
 use super::compact::CompactionQueue;
 use super::fatal;
 use crate::node::Node;
-use crate::queues::{CommitCommand, Machine, RaftCommand, Wakeups};
+use crate::queues::{Batch, CommitCommand, Machine, RaftCommand, Wakeups};
 use crate::report::{changes, quotas};
 
 /// The maximum number of entries that another thread applies inline. Larger batches go to the apply thread.
@@ -89,6 +89,8 @@ pub(super) struct Outputs {
     pub watch: Sender<()>,
     pub ready: watch::Sender<bool>,
     pub wakeups: Wakeups,
+    /// Holds the applied index back from the replicator until the callers and watchers have been served.
+    pub applied: Option<Batch<RaftCommand>>,
     /// Whether a result of the current batch was already passed to a caller. Only the first wakeup of a batch is timed.
     pub has_responded: bool,
     /// Disconnects when the applier has stopped.
@@ -205,7 +207,10 @@ impl Outputs {
             ApplyEffect::Restored => self.update_all_peers(),
             ApplyEffect::MemberChanged(id) => self.update_peer(id),
             // Only queued here. The `Notify` effect that follows steps the replicator, after the callers and watchers.
-            ApplyEffect::Replicate(input @ Input::Applied(..)) => node.raft().enqueue(RaftCommand::Input(input)),
+            ApplyEffect::Replicate(input @ Input::Applied(..)) => {
+                let batch = self.applied.get_or_insert_with(|| node.raft().batch());
+                batch.push(RaftCommand::Input(input));
+            }
             ApplyEffect::Replicate(input) => {
                 if let (Input::Propose(proposals), Some(audit)) = (&input, node.audit()) {
                     let expiries = proposals.iter().filter(|proposal| is_expiry(proposal));
@@ -231,7 +236,7 @@ impl Outputs {
                 } else {
                     hub.dispatch();
                 }
-                node.raft().flush();
+                drop(self.applied.take());
             }
             ApplyEffect::ReleaseReads(_, reads) => node.release_reads(reads, &mut self.wakeups),
             ApplyEffect::Compact(job) => {

@@ -177,6 +177,7 @@ pub fn start(node: Arc<Node>, mut machines: Machines, queues: Queues, settings: 
             watch: spawn_watch(node.store().watch_hub().clone()),
             ready: ready_sender,
             wakeups: Wakeups::default(),
+            applied: None,
             has_responded: false,
             _running,
         },

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use member::database::DatabaseFile;
 use member::replicate::Input;
 use member::snapshot::{Incoming, write_part};
+use parking_lot::Mutex;
 use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, StreamVerdict};
 use telemetry::log;
 use tokio::sync::{Notify, mpsc};
@@ -21,6 +22,7 @@ use world::internal::KillTimer;
 use crate::node::Node;
 use crate::peers::first_contact::Gate;
 use crate::peers::removal::{ReceptionReport, RemovalMonitor};
+use crate::queues::Batch;
 use crate::threads::{RaftCommand, step_and_apply_inline};
 
 /// The transport's access to the member.
@@ -29,12 +31,26 @@ pub struct MemberHost {
     pub disk: DynDisk,
     pub snap_dir: PathBuf,
     pub removal: Arc<RemovalMonitor>,
-    /// Signals that messages are queued for the replicator.
-    pub arrived: Notify,
+    pub(crate) inbound: Inbound,
     pub(crate) first_contact: Arc<Gate>,
 }
 
+/// The inputs from peers that the replicator has not been stepped with yet.
+#[derive(Default)]
+pub(crate) struct Inbound {
+    batch: Mutex<Option<Batch<RaftCommand>>>,
+    arrived: Notify,
+}
+
 impl MemberHost {
+    pub(super) fn queue(&self, input: Input) {
+        let mut batch = self.inbound.batch.lock();
+        batch
+            .get_or_insert_with(|| self.node.raft().batch())
+            .push(RaftCommand::Input(input));
+        self.inbound.arrived.notify_one();
+    }
+
     fn enqueue(&self, message: Message) -> Result<(), Refusal> {
         if self.node.is_silent() {
             return Ok(());
@@ -45,8 +61,7 @@ impl MemberHost {
         let Some(message) = self.first_contact.pass(message) else {
             return Ok(());
         };
-        self.node.raft().enqueue(RaftCommand::Input(Input::FromPeer(Box::new(message))));
-        self.arrived.notify_one();
+        self.queue(Input::FromPeer(Box::new(message)));
         Ok(())
     }
 
@@ -54,8 +69,9 @@ impl MemberHost {
     /// batch. It steps an idle replicator in place, which saves waking another thread.
     pub(super) async fn flush_inbound(self: Arc<Self>) {
         loop {
-            self.arrived.notified().await;
-            step_and_apply_inline(&self.node, || self.node.raft().flush());
+            self.inbound.arrived.notified().await;
+            let batch = self.inbound.batch.lock().take();
+            step_and_apply_inline(&self.node, || drop(batch));
         }
     }
 }
@@ -84,13 +100,11 @@ impl Host for MemberHost {
     }
 
     fn note(&self, from: MemberId, note: Bytes) {
-        super::notes::receive(&self.node, &self.first_contact, from, note);
+        super::notes::receive(self, from, note);
     }
 
     fn path_checked(&self, peer: MemberId, accepts_notes: bool) {
-        self.node
-            .raft()
-            .enqueue(RaftCommand::Input(Input::PathChecked(peer, accepts_notes)));
+        self.queue(Input::PathChecked(peer, accepts_notes));
     }
 
     fn unsent(&self, proposal: Message) {

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use crate::node::Node;
 use crate::peers::Dialler;
 
+pub(crate) use host::Inbound;
 pub use host::MemberHost;
 pub use listen::{PeerListenerConfig, listen};
 

@@ -10,11 +10,10 @@ use member::replicate::Input;
 use peer::RECEIVE_QUEUE;
 use prost::Message;
 
+use super::MemberHost;
 use crate::node::Node;
 use crate::peer_client::relay::{self, Request};
-use crate::peers::first_contact::Gate;
 use crate::peers::{NodeMember, PeerEndpoints};
-use crate::queues::RaftCommand;
 
 /// A larger response, such as the keys of a huge lease, would hold up heartbeats.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -39,13 +38,13 @@ pub(super) fn connect_relay(node: &Arc<Node>) {
         .connect(node.limits().election, node.ids().next(), Box::new(send));
 }
 
-/// Ignores a note that it cannot decode, because a later release may add kinds. A report is only queued, and the
-/// replicator takes it with its next step.
-pub(super) fn receive(node: &Arc<Node>, first_contact: &Gate, from: MemberId, mut note: Bytes) {
+/// Ignores a note that it cannot decode, because a later release may add kinds.
+pub(super) fn receive(host: &MemberHost, from: MemberId, mut note: Bytes) {
+    let MemberHost { node, first_contact, .. } = host;
     match note.try_get_u8() {
         Ok(relay::REPORT) if node.raft().waiting() < RECEIVE_QUEUE => {
             if let Ok(report) = Report::decode(note) {
-                node.raft().enqueue(RaftCommand::Input(Input::Report(from, Box::new(report))));
+                host.queue(Input::Report(from, Box::new(report)));
             }
         }
         Ok(relay::REQUEST) => {
