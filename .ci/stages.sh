@@ -62,6 +62,9 @@ stage_format() { cargo fmt --all --check; }
 stage lint quick test "shellcheck, ruff and mypy" "" "" "python3 shellcheck"
 stage_lint() { PATH=$cache/lint/bin:$PATH .ci/lint scripts; }
 
+stage mutants-list default test "each listed mutant finds its guard and its test" "" "history" "python3"
+stage_mutants_list() { tests/suites/mutants/run --check; }
+
 stage selftest default test "which results a release keeps" "" "" "git"
 stage_selftest() { .ci/selftest; }
 
@@ -587,7 +590,7 @@ stage_lab_deploy() { tests/suites/kubelab/run "$cache" "$artifacts" deploy-packa
 # The parts of a release, which can run one after another, or after `build` on machines of their own. Each also runs the
 # inputs of its stages. They are sized for an hour on two cores.
 part build binaries
-part checks format lint selftest workflow deny library vet codegen model chart cargo-install
+part checks format lint mutants-list selftest workflow deny library vet codegen model chart cargo-install
 part rust test long-tests sim-tests faults-tests raft-scripts {shared,mount,loop,strace,ipv6}-tests kills embed sim fuzz
 part clusters bench faults monitoring mixed35 mixed37 shadow golden backup interop encodings clients chart-steps
 part timing harm calm doctor endurance

@@ -1,11 +1,10 @@
-//! Checks of the repository itself: crate boundaries, builds, documentation, mutants, tiers and the wire contract.
+//! Checks of the repository itself: crate boundaries, builds, documentation, tiers and the wire contract.
 
 mod boundaries;
 mod contract;
 mod doc_accuracy;
 mod doc_links;
 mod features;
-mod mutants;
 mod tiers;
 
 use std::path::{Path, PathBuf};
