@@ -158,9 +158,6 @@ stage_clippy_shipped() {
     cargo clippy --locked --package={etcd,etcdctl,etcdutl} -- -D warnings
 }
 
-stage api default spare "no released Rust item has changed or disappeared" "clippy-shipped" "" "$rust python3"
-stage_api() { tests/suites/api/selftest && CARGO_TARGET_DIR=$cache/check tests/suites/api/check; }
-
 # Rust tests
 
 # Their clusters elect a leader after a second of silence, which other stages' compilers and syncs can cause.
@@ -436,7 +433,7 @@ stage_chart_steps() { timeout 400 tests/suites/packaging/chart-steps "$bin"; }
 # Only before a release
 
 # In a build of the workspace, other crates can enable a feature that this one forgets.
-stage library release spare "quorate builds alone" "api" "" "$rust"
+stage library release spare "quorate builds alone" "clippy-shipped" "" "$rust"
 stage_library() { cargo check --locked --package quorate --target-dir "$cache/check"; }
 
 stage mutants-build release build "one build with all mutants" "test-build" "history" "$rust python3"

@@ -5,10 +5,8 @@
 
 mod body;
 pub mod canonical;
-mod deprecated;
 pub mod error;
 pub mod ids;
-pub mod internal;
 pub mod limits;
 pub mod methods;
 pub mod nested;
@@ -27,8 +25,20 @@ pub const SERVER_VERSION: &str = "3.7.4";
 /// As the query of a request, and over TLS also as an ALPN protocol, it gets a response from a member that is not ready.
 pub const STARTING_MARK: &str = "starting=true";
 
+/// In each response of a process that has no member, with the name of its state. The body of a 503 says why it waits.
+pub const STATE_HEADER: &str = "quorate-state";
+/// In the error of a follower that cannot forward a request with the caller's credentials.
+pub const ASK_THE_LEADER: &str = "send the request to the leader";
+
 /// The oldest cluster version this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
+
+/// Appended to the last `SnapshotResponse`. Other clients skip it as an unknown field.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SnapshotWarning {
+    #[prost(string, tag = "1000")]
+    pub text: String,
+}
 
 /// The compiled protobuf messages, one module per package.
 #[allow(clippy::all, missing_docs)]

@@ -15,8 +15,6 @@ use crate::limits::MESSAGE_LEVELS;
 use crate::wire::take_field;
 use crate::{Code, Status};
 
-pub use crate::deprecated::nested::*;
-
 /// The stack that one level may use before the next check.
 const STACK_RED_ZONE: usize = 256 * 1024;
 /// The size of the new stack segment, allocated when less than the red zone remains.

@@ -129,7 +129,7 @@ impl Committer {
     }
 
     /// What the next [`Committer::reclaim`] reads, for another thread to load first.
-    pub fn reclaim_reads(&self, max_pages: usize) -> bolt::internal::ReclaimReads {
+    pub fn reclaim_reads(&self, max_pages: usize) -> bolt::reclaim::reads::ReclaimReads {
         let shared = self.slot.load();
         shared.db.reclaim_reads(step_pages(&shared.db, max_pages))
     }

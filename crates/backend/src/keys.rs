@@ -1,6 +1,6 @@
 //! Lookups of revisions in the `key` bucket of one view.
 
-use world::internal::cold;
+use world::cold;
 
 use crate::checksums::{self, Position};
 use crate::leaves::{Fetcher, Leaf};

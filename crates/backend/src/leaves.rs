@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bolt::internal::{Leaves, Place, leaf_bytes};
+use bolt::leaves::{Leaves, Place, leaf_bytes};
 
 use crate::checksums::{Checks, Entry, Position};
 use crate::{KeyReader, RevisionKey};

@@ -19,17 +19,15 @@
 
 mod batch;
 mod bucket;
-mod checksums;
+pub mod checksums;
 mod commit;
-mod deprecated;
 mod error;
-pub mod internal;
 mod keys;
 mod leaves;
 mod open;
 mod pending;
 mod records;
-mod removal;
+pub mod removal;
 pub mod schema;
 mod view;
 
@@ -43,7 +41,7 @@ use parking_lot::Mutex;
 use world::fail;
 
 pub use batch::{Batch, RevisionKey};
-pub use bolt::{OpenError, Reclaimed, Stage};
+pub use bolt::{OpenError, ReclaimReads, Reclaimed, Stage, previous_commit};
 pub use bucket::Bucket;
 pub use checksums::{Checksums, Digest, Unusable, VisitOutlines, remove_checksums};
 pub use commit::{Committed, Committer};

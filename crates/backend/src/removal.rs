@@ -6,7 +6,8 @@
 use std::collections::HashMap;
 
 use api::Revision;
-use bolt::internal::{Survey, certain_len, leaf_bytes};
+use bolt::leaves::leaf_bytes;
+use bolt::survey::{Survey, certain_len};
 use bolt::{BucketId, WriteTx};
 
 use crate::checksums::Position;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::{RaftIndex, Term};
 use bytes::Bytes;
-use world::internal::cold;
+use world::cold;
 
 use crate::checksums::{Checks, Position};
 use crate::pending::{Epoch, EpochView};
@@ -322,7 +322,7 @@ impl ReadView {
 
     /// Reads the same image from byte offset `at`, for callers that consume it at their own pace.
     pub fn read_image(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let is_io_error = |result: &std::io::Result<()>| result.as_ref().is_err_and(world::internal::is_io_error);
+        let is_io_error = |result: &std::io::Result<()>| result.as_ref().is_err_and(world::disk::is_io_error);
         let mut result = self.state.base.read_image(at, out);
         if is_io_error(&result) {
             result = self.state.base.read_image(at, out);

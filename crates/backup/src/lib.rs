@@ -13,7 +13,6 @@
 //! | `name`, `segment_v1`, `chain` | format 1, which members no longer write |
 
 pub mod chain;
-mod deprecated;
 mod gzip;
 pub mod history;
 pub mod marks;
@@ -27,7 +26,6 @@ pub mod state;
 pub mod target;
 pub mod uploader;
 
-pub use crate::deprecated::root::*;
 pub use chain::Chain;
 pub use history::History;
 pub use name::{ChainName, LogName, Moment, SnapshotName};

@@ -13,8 +13,6 @@ use sha2::{Digest, Sha256};
 
 use crate::LogName;
 
-pub use crate::deprecated::segment_v1::*;
-
 const FORMAT: &[u8] = b"quorate log 1\n";
 const ANY_FORMAT: &[u8] = b"quorate log ";
 const CRC_BYTES: usize = 4;

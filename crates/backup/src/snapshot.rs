@@ -7,8 +7,6 @@ use aws_lc_rs::digest::{Context, SHA256};
 use crate::segment_v1::Damage;
 use crate::target::Upload;
 
-pub use crate::deprecated::snapshot::*;
-
 /// The length of the trailing hash.
 pub const HASH_BYTES: usize = 32;
 /// A database's size is a multiple of this, so the remainder is the hash.

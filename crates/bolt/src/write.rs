@@ -163,7 +163,7 @@ impl<'db> WriteTx<'db> {
         }
     }
 
-    /// Deletes all keys of the leaf for `key` without reading it. A [`crate::internal::Survey`] must have proved that
+    /// Deletes all keys of the leaf for `key` without reading it. A [`crate::survey::Survey`] must have proved that
     /// it has these pages.
     pub fn delete_leaf(&mut self, bucket: BucketId, key: &[u8], pages: std::ops::Range<u64>) -> Result<(), TxError> {
         let at = self.bucket_index(bucket);

@@ -9,24 +9,21 @@
 //! resume), `srv` (DNS discovery), `net` (the TCP connector of all components), `http1` (pooled HTTP/1.1).
 
 mod calls;
-mod channel;
+pub mod channel;
 mod connect;
-mod connection;
-mod deprecated;
+pub mod connection;
 mod endpoint;
 mod failover;
 pub mod http1;
-pub mod internal;
-mod lease;
+pub mod lease;
 pub mod net;
-mod observation;
+pub mod observation;
 pub mod srv;
 mod stream;
 #[cfg(feature = "tls")]
 pub mod tls;
-mod watch;
+pub mod watch;
 
-pub use crate::deprecated::root::*;
 pub use calls::{path, prefix_end};
 pub use channel::{Client, FailedAttempt, Observer, Options, RetryPolicy};
 #[cfg(feature = "tls")]

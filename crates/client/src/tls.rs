@@ -12,7 +12,6 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 
-pub use crate::deprecated::tls::*;
 pub use errors::io_reason;
 pub use key_pair::read_pair;
 pub use roots::Authorities;
@@ -20,7 +19,7 @@ pub use verifier::{CertVerifier, InsecureServerVerifier, Rule};
 
 mod errors;
 mod key_pair;
-pub(crate) mod reloading;
+pub mod reloading;
 mod roots;
 mod verifier;
 

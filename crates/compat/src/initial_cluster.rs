@@ -10,8 +10,6 @@ use std::fmt;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
-pub use crate::deprecated::initial_cluster::*;
-
 /// How long to retry resolving a peer's host name. In a new cluster, DNS records appear while the members start.
 pub const RESOLVE_DEADLINE: Duration = Duration::from_secs(30);
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,6 @@
 //! libraries. This crate has no knowledge of members, the Raft log or the store.
 
 pub mod cobra;
-mod deprecated;
 pub mod duration;
 pub mod errno;
 pub mod fields;

@@ -3,8 +3,6 @@
 
 use std::io::{self, Write, stderr, stdout};
 
-pub use crate::deprecated::output::*;
-
 /// Writes to stdout and flushes, so that the reader of a pipe sees the output immediately.
 ///
 /// # Errors

@@ -3,7 +3,7 @@
 use super::Retention;
 use super::help::{ETCD_VERSION, arch};
 use super::startup::Prepared;
-use crate::internal::Feature;
+use crate::feature_gates::Feature;
 use compat::url::Url;
 use std::time::Duration;
 use telemetry::log::{Field, display, field};

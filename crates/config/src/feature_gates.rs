@@ -2,11 +2,47 @@
 //!
 //! The error messages are those of Kubernetes' feature gate library, which etcd uses.
 
-use compat::strconv;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::internal::Feature;
+use compat::strconv;
+
+macro_rules! features {
+    ($($name:ident),*) => {
+        /// A gate that the code can ask for. A test checks that each is in [`GATES`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($name),*
+        }
+
+        impl Feature {
+            pub const ALL: &[Feature] = &[$(Feature::$name),*];
+
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Feature::$name => stringify!($name)),*
+                }
+            }
+        }
+    };
+}
+
+features!(
+    CompactHashCheck,
+    EarlyCommit,
+    FastFailover,
+    FastLeaseKeepAlive,
+    FastStartup,
+    InitialCorruptCheck,
+    LeaseCheckpoint,
+    LeaseCheckpointPersist,
+    PriorityRequest,
+    SelfRepair,
+    SetMemberLocalAddr,
+    StepAside,
+    StopGRPCServiceOnDefrag,
+    TxnModeWriteWithSharedBuffer
+);
 
 /// A gate's maturity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

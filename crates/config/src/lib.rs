@@ -5,14 +5,12 @@
 
 mod auditing;
 mod cluster;
-mod deprecated;
 mod describe;
 pub mod discovery;
 pub mod feature_gates;
 pub mod flags;
 mod former;
 pub mod help;
-pub mod internal;
 mod listeners;
 mod load;
 mod retention;
@@ -24,7 +22,6 @@ mod validate;
 mod variables;
 mod yaml;
 
-pub use crate::deprecated::root::*;
 pub use cluster::{InitialCluster, RESOLVE_DEADLINE, log_resolving};
 pub use describe::describe;
 pub use listeners::Tls;

@@ -5,7 +5,7 @@
 
 use super::feature_gates::FeatureGates;
 use super::flags;
-use crate::internal::Feature;
+use crate::feature_gates::Feature;
 use compat::duration::GoDuration;
 use compat::url::Url;
 use std::collections::BTreeSet;

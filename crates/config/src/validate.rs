@@ -3,7 +3,7 @@
 //! The messages are etcd's, and so is the order, because only the first failure is reported.
 
 use super::Config;
-use crate::internal::Feature;
+use crate::feature_gates::Feature;
 use compat::duration::GoDuration;
 use compat::strconv::quote;
 use compat::url::{self, Url};

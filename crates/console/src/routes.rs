@@ -79,7 +79,7 @@ async fn cluster(source: &impl Source, history: &RefCell<History>, is_quick: boo
     json!({
         "id": printable(&evidence.cluster_id),
         "endpoint": evidence.probes.first().map(|probe| printable(&probe.endpoint)),
-        "certificates": doctor::internal::certificates(&evidence),
+        "certificates": doctor::certificates::certificates(&evidence),
         "details": doctor::member_details(&evidence),
         "diagnosis": doctor::diagnose(&evidence),
         "reports": history.borrow_mut().complete(fresh, began, Instant::now()),

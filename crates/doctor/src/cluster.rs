@@ -89,7 +89,7 @@ impl Probe {
 
     /// Why the process at this endpoint has no running member, in its own words.
     pub(crate) fn waiting_reason(&self) -> Option<&str> {
-        self.errors.get("/metrics")?.strip_prefix(crate::internal::WAITING)
+        self.errors.get("/metrics")?.strip_prefix(crate::evidence::WAITING)
     }
 
     pub(crate) fn is_refused(&self) -> bool {

@@ -7,6 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Scrape;
 
+/// Begins the error of an HTTP request to a process that has no running member. Its reason follows.
+///
+/// Support bundles store this text, so it must not change.
+pub const WAITING: &str = "no member runs there yet: ";
+
 const FORMAT: u64 = 1;
 
 /// The flags that members should agree on, with etcd's defaults.

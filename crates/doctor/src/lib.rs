@@ -8,18 +8,17 @@
 //! - Evidence is untrusted. No text in a diagnosis has a control character, and no command quotes a name.
 
 mod agreement;
-mod certificates;
+pub mod certificates;
 mod cluster;
 mod details;
-mod evidence;
+pub mod evidence;
 mod headline;
-pub mod internal;
 mod margin;
 mod metrics;
 mod render;
 mod rules;
 mod servers;
-mod stopping;
+pub mod stopping;
 #[cfg(test)]
 mod tests;
 

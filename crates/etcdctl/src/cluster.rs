@@ -146,7 +146,7 @@ pub(crate) async fn promote_at_any_endpoint(client: &Client, id: u64) -> Result<
     let mut endpoints_left = client.options().endpoints.len();
     loop {
         match client.member_promote(&MemberPromoteRequest { id }).await {
-            Err(error) if endpoints_left > 1 && error.message.contains(api::internal::ASK_THE_LEADER) => {
+            Err(error) if endpoints_left > 1 && error.message.contains(api::ASK_THE_LEADER) => {
                 endpoints_left -= 1;
                 client.switch_endpoint();
             }

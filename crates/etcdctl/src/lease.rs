@@ -7,7 +7,7 @@ use api::pb::etcdserverpb::{
 };
 use api::{Error, Status};
 use client::Client;
-use client::internal::LeaseKeeper;
+use client::lease::LeaseKeeper;
 use compat::strconv::parse_int;
 use tokio::time::Instant;
 

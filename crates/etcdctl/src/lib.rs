@@ -39,7 +39,6 @@ mod txn;
 mod utility;
 mod watch;
 
-mod deprecated;
 #[cfg(test)]
 mod tests;
 

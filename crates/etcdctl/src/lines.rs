@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use client::internal::Failover;
+use client::connection::Failover;
 use client::{ConnectionInfo, FailedAttempt};
 use compat::zap::{self, Entry, Field, Level, field};
 

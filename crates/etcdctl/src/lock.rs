@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeResponse};
 use bytes::Bytes;
 use client::RetryPolicy;
-use client::internal::LeaseKeeper;
+use client::lease::LeaseKeeper;
 use compat::zap::{Level, field};
 use tokio::time::Instant;
 

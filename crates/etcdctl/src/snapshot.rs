@@ -8,9 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::internal::SnapshotWarning;
 use api::pb::etcdserverpb::SnapshotResponse;
-use api::{Code, Status};
+use api::{Code, SnapshotWarning, Status};
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use client::Client;

@@ -9,7 +9,7 @@ use api::Error;
 use api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::internal::ReadAhead;
+use client::watch::ReadAhead;
 use client::{Client, Watch};
 use compat::cobra::Command;
 use compat::errno;

@@ -317,7 +317,7 @@ fn print_stderr(text: &str) {
     output::to_stderr(text.as_bytes());
 }
 
-fn disk() -> DynDisk {
+pub(crate) fn disk() -> DynDisk {
     Arc::new(OsDisk::default())
 }
 
@@ -422,7 +422,8 @@ fn run_recover(arguments: &[OsString], flags: &Values) -> Result<String, Failure
         backup: Some(flags.text("backup").to_owned()).filter(|url| !url.is_empty()),
         ignores_backup: flags.flag("ignore-backup"),
     };
-    world::internal::survive_read_errors().map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
+    world::os::read_errors::survive_read_errors()
+        .map_err(|error| Failure::new(format!("cannot handle SIGBUS: {error}")))?;
     match flags.text("from-backup") {
         "" if flags.given("from-backup") => Err(Failure::arguments("--from-backup needs a backup's URL")),
         "" => recover_with(&disk(), &request, &options, log::line),

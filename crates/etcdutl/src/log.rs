@@ -6,8 +6,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use compat::zap::{Entry, Field, Level, console_line};
 
-pub use crate::deprecated::log::*;
-
 /// Receives the library's log lines: [`line`] or [`nowhere`].
 pub type Logger = compat::initial_cluster::LogFn;
 

@@ -8,7 +8,6 @@
 
 mod access;
 mod body;
-mod deprecated;
 mod endpoints;
 mod exchange;
 mod gateway;
@@ -16,12 +15,11 @@ mod gateway;
 mod golden_tests;
 pub mod grpc;
 pub mod health;
-pub mod internal;
 mod large_response;
 pub mod response;
 mod routes;
 pub mod serve;
-mod starting;
+pub mod starting;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -38,7 +36,6 @@ pub use traits::{Alarm, BoxFuture, Call, Metadata, Rpc, StatusSource, Versions};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use crate::deprecated::root::*;
 use http::{Request, Response};
 pub use http2::Body;
 use tokio::sync::watch;

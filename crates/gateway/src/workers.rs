@@ -17,8 +17,6 @@ use tokio::sync::{mpsc, watch};
 use crate::starting::{self, StartingSite};
 use crate::{ListenerKind, Peer, Site};
 
-pub use crate::deprecated::workers::*;
-
 /// Shorter than any request timeout.
 const SHORT_TIMER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,7 +76,7 @@ impl<S: http2::Service + Clone> Workers<S> {
             runtimes.push(runtime.handle().clone());
             let (shutdown, open) = (shutdown.clone(), open.clone());
             host::threads::spawn(&format!("net-{number}"), move || {
-                host::internal::mark_event_loop();
+                host::mark_event_loop();
                 runtime.block_on(async move {
                     tokio::spawn(keep_short_timer_pending());
                     on_start();

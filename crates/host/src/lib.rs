@@ -1,8 +1,7 @@
 //! The process and its host: systemd notification, resource limits, sizing, and failpoints in test builds.
 
-pub mod internal;
 mod oom;
-mod sizing;
+pub mod sizing;
 pub mod threads;
 mod throttling;
 
@@ -12,6 +11,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use compat::signals;
+pub use world::cold::mark_event_loop;
+pub use world::os::read_errors::survive_read_errors;
 
 pub use self::oom::oom_kills;
 pub use self::sizing::{lease_connections, memory_budget, memory_limit, processors, reserved_files, workers};
@@ -30,6 +31,14 @@ pub const FILES_FOR_METRICS: u64 = 32;
 /// The socket cannot be written to.
 pub fn notify_ready() -> io::Result<bool> {
     notify_manager(b"READY=1\n")
+}
+
+/// Asks systemd to wait at least this much longer for the startup. Returns as [`notify_ready`].
+///
+/// # Errors
+/// As [`notify_ready`].
+pub fn extend_start_timeout(time: std::time::Duration) -> io::Result<bool> {
+    notify_manager(format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()).as_bytes())
 }
 
 fn notify_manager(message: &[u8]) -> io::Result<bool> {

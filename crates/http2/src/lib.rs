@@ -19,7 +19,6 @@ pub mod channel;
 pub mod client;
 mod config;
 mod deadlines;
-mod deprecated;
 mod driver;
 mod encoded;
 mod frame;
@@ -43,7 +42,6 @@ mod sync {
     pub(crate) use parking_lot::Mutex;
 }
 
-pub use crate::deprecated::root::*;
 pub use body::{Body, BoxError, HttpHandler};
 pub use channel::{MessageReceiver, MessageSender, SendError};
 pub use config::Config;

@@ -11,8 +11,6 @@ use world::DynDisk;
 
 use crate::cluster::{State, Version};
 
-pub use crate::deprecated::database::*;
-
 /// The file `member/snap/db`.
 #[derive(Clone)]
 pub struct DatabaseFile {

@@ -25,8 +25,6 @@ use crate::limits::{
 use crate::propose::{Body, RequestIds, wrap};
 use crate::stats::Progress;
 
-pub use crate::deprecated::duties::*;
-
 #[derive(Clone, Debug)]
 pub struct DutiesConfig {
     /// The member's `--name`.

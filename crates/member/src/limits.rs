@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-pub use crate::deprecated::limits::*;
-
 /// No write is admitted while more than this many committed entries wait to be applied.
 pub const MAX_UNAPPLIED: u64 = 5_000;
 /// The higher limit for proposals that skip admission, and for lease revocations with the feature gate
@@ -55,12 +53,6 @@ pub const LARGE_DATABASE_BYTES: u64 = 64 << 20;
 pub const SYNCED_CHECKSUMS_FACTOR: u64 = 16;
 /// Applied entries stay in memory up to [`SNAPSHOT_BYTES`] divided by this, which is 4 MiB.
 pub const MEMORY_SHARE: u64 = 16;
-#[deprecated(note = "lagging followers are served from the WAL")]
-pub const LAGGING_FACTOR: u64 = 4;
-#[deprecated(note = "there are no early disk snapshots")]
-pub const SETTLED_INTERVAL: Duration = Duration::from_secs(15);
-#[deprecated(note = "there are no early disk snapshots")]
-pub const SETTLED_SHARE: u64 = 4;
 /// The number of disk snapshots to keep (`--max-snapshots`); 0 keeps all.
 pub const MAX_SNAPSHOTS: usize = 5;
 /// The number of WAL segments to keep (`--max-wals`); 0 keeps all.

@@ -13,8 +13,6 @@ use api::MemberId;
 
 use crate::cluster::Member;
 
-pub use crate::deprecated::removal::*;
-
 /// The delay before an inconclusive probe is repeated.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

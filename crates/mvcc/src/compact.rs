@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use api::Revision;
-use backend::internal::{Removal, Scope};
+use backend::removal::{Removal, Scope};
 use backend::{Batch, Bucket, KeyReader, RecordSum, RevisionKey, schema};
 use world::fail;
 

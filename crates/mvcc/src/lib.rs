@@ -24,7 +24,6 @@
 pub mod check;
 mod compact;
 mod crc;
-mod deprecated;
 mod error;
 mod foresight;
 pub mod gosort;
@@ -43,7 +42,6 @@ pub mod watch;
 mod work;
 mod writer;
 
-pub use crate::deprecated::root::*;
 pub use compact::{CompactJob, Step};
 pub use error::MvccError;
 pub use hash::HashKv;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use api::{LeaseId, Revision};
-use backend::internal::Record;
+use backend::checksums::Record;
 use backend::{Backend, BackendError, Bucket, ReadView, RevisionKey, schema};
 use bytes::Bytes;
 

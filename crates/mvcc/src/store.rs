@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use backend::{Backend, RevisionKey};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use world::internal::cold;
+use world::cold;
 
 use crate::hash::CompactionHashes;
 use crate::index::{KeyIndex, KeyRange};
@@ -232,13 +232,6 @@ impl Store {
         let core = self.inner.core.load();
         core.hashes.had_keys_at(revision)
             || core.index.count(KeyRange::of(b"\0", b"\0"), revision) > 0 && core.compacted() <= revision
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "false for a compacted revision; use `had_keys_at`")]
-    pub fn is_empty_at(&self, revision: i64) -> bool {
-        let core = self.inner.core.load();
-        core.index.count(KeyRange::of(b"\0", b"\0"), revision) == 0 && core.compacted() <= revision
     }
 
     /// The current database. The handle does not follow a snapshot install, so call this again after one.

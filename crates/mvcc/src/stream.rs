@@ -3,8 +3,7 @@
 use api::pb::etcdserverpb::RangeRequest;
 use api::pb::etcdserverpb::range_request::SortTarget;
 use bytes::{BufMut, Bytes, BytesMut};
-use world::fail;
-use world::internal::cold;
+use world::{cold, fail};
 
 use crate::kv::{self, Kv};
 use crate::{MvccError, RangeResult, Store};

@@ -261,7 +261,7 @@ pub(crate) fn read_only(reader: &Reader<'_>, request: &TxnRequest) -> Result<Txn
     let mut ops = branch(request, path.succeeded);
     while let Some(op) = ops.next() {
         if let Request::RequestRange(range) = op {
-            if world::internal::cold::may_wait() {
+            if world::cold::may_wait() {
                 reader.foresee_operations(std::iter::once(op).chain(ops.clone()));
             }
             let result = reader.range(range)?.into_message()?;

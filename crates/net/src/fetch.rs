@@ -20,8 +20,6 @@ use parking_lot::Mutex;
 
 use super::dial::Dialler;
 
-pub use crate::deprecated::fetch::*;
-
 /// Generous, because a response can list all keys of a lease.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 

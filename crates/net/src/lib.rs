@@ -1,7 +1,6 @@
 //! Listeners, TLS, and outgoing connections to peers and upstream clusters.
 
 pub mod accept;
-mod deprecated;
 pub mod dial;
 pub mod fetch;
 pub mod tls;

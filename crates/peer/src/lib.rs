@@ -10,11 +10,9 @@ pub mod codec;
 mod body;
 mod client;
 mod deadlines;
-mod deprecated;
 mod direct_write;
 mod handler;
 mod hooks;
-pub mod internal;
 mod notes;
 mod parts;
 mod peers;
@@ -22,7 +20,7 @@ mod pipeline;
 mod probe;
 mod reader;
 mod response;
-mod serve;
+pub mod serve;
 mod shared;
 mod silence;
 mod snapshot;
@@ -32,7 +30,6 @@ mod url;
 mod version;
 mod writer;
 
-pub use crate::deprecated::root::*;
 pub use body::{Body, RequestBody};
 pub use hooks::{
     BoxFuture, Connect, Host, Io, Level, Log, Metrics, NoLog, NoMetrics, PeerEndpoints, RECEIVE_QUEUE, Refusal,

@@ -22,7 +22,7 @@ use api::pb::mvccpb::KeyValue;
 use api::pb::mvccpb::event::EventType;
 use api::{Code, Error};
 use bytes::Bytes;
-use client::internal::LeaseKeeper;
+use client::lease::LeaseKeeper;
 use client::{Client, Watch};
 use futures_util::future::try_join_all;
 use http2::{Context, Status};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::pb::etcdserverpb::{LeaseGrantRequest, Member, PutRequest, RangeRequest};
 use api::{Error, Status};
 use client::Client;
-use client::internal::LeaseKeeper;
+use client::lease::LeaseKeeper;
 use serde::{Deserialize, Serialize};
 use telemetry::log::{self, error_field, field};
 

@@ -4,7 +4,8 @@ use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::LeaseKeepAliveRequest;
 use bytes::Bytes;
 use client::Client;
-use client::internal::{LeaseKeeper, Observation};
+use client::lease::LeaseKeeper;
+use client::observation::Observation;
 use http2::{Code, Context, Encoded, MessageReceiver, MessageSender, Status};
 use prost::Message;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::methods::{METHODS, Method};
 use api::pb::etcdserverpb::MemberListRequest;
 use bytes::Bytes;
-use client::internal::Failover;
+use client::connection::Failover;
 use client::{Client, RetryPolicy};
 use http2::{Code, Context, Status};
 use prost::DecodeError;

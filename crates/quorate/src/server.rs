@@ -8,7 +8,7 @@ use std::time::Duration;
 use config::startup::Prepared;
 use host::threads::{AbortOnPanic, ThreadGroup};
 use parking_lot::Mutex;
-use service::internal::run_supervised;
+use service::run::supervised::run_supervised;
 use service::run::{RunError, Stage};
 use tokio::sync::{oneshot, watch};
 

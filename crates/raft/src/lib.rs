@@ -6,7 +6,6 @@
 
 pub mod conf_change;
 mod config;
-mod deprecated;
 pub mod describe;
 mod error;
 mod log;

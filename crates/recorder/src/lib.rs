@@ -9,7 +9,6 @@
 //! It reads no clock: times are arguments, all on one monotonic clock.
 
 mod cluster;
-mod deprecated;
 mod events;
 mod failures;
 mod operations;

@@ -1,49 +1,10 @@
 //! The binary `etcd`: the command line, signals and the exit status around a [`quorate::Server`].
-//!
-//! The modules re-export the crates that a member is built from. To embed a member, use the crate `quorate`.
 
-pub mod config {
-    //! The configuration of `etcd` and of its subcommands.
+mod run;
 
-    pub use ::config::*;
-
-    pub use proxy::commands as subcommands;
-
-    /// Runs a subcommand to its end, or else reads the member's configuration.
-    ///
-    /// # Errors
-    /// The exit status if there is no member to run. The reason has been printed or logged.
-    pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Config, Exit> {
-        subcommands::run(arguments).map_or_else(|| ::config::load(arguments, environment), Err)
-    }
-}
-
-pub mod host {
-    //! The process and its host.
-
-    pub use ::host::*;
-    pub use service::warn_of_open_files;
-}
-
-pub mod run;
-
-pub mod serve {
-    //! The threads that serve client connections.
-
-    use crate::grpc::Services;
-
-    /// The configuration of one listener, with a member's services as the default.
-    pub type Door<S = Services> = gateway::workers::ListenerConfig<S>;
-    pub type Workers<S = Services> = gateway::workers::Workers<S>;
-}
-
-pub use ::config::discovery;
 use backend::BackendError;
-pub use gateway as http;
 use member::bootstrap::OpenError;
-pub use net::{accept, tls, upstream};
-pub use service::{auth, grpc, node, peers, threads};
-pub use telemetry::{log, metrics};
+use telemetry::log;
 
 /// Runs the server and returns its exit status. `arguments` begins with the program's name.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
@@ -62,7 +23,8 @@ fn run_configured(arguments: &[String], environment: &[(String, String)]) -> u8 
     {
         log::fatal("failed to arm failpoints", &[log::error_field(&error)]);
     }
-    match config::load(arguments, environment).and_then(prepare) {
+    let config = proxy::commands::run(arguments).map_or_else(|| config::load(arguments, environment), Err);
+    match config.and_then(prepare) {
         Ok(prepared) => match run::run(&prepared) {
             Ok(()) => 0,
             // As when it learns of its removal while it runs. A supervisor would repeat a failure for ever.

@@ -4,5 +4,5 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     api::record_commit!();
-    ExitCode::from(server::main(&server::config::arguments(), &server::config::environment()))
+    ExitCode::from(server::main(&config::arguments(), &config::environment()))
 }

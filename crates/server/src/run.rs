@@ -24,7 +24,7 @@ pub fn run(prepared: &Prepared) -> Result<(), RunError> {
         log::warn("this is a development build: do not use it for production or benchmarks", &[advice]);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    host::internal::survive_read_errors()?;
+    host::survive_read_errors()?;
     runtime.block_on(async {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
@@ -68,7 +68,7 @@ async fn wait_ready(server: &Server) -> bool {
             return ready.is_ok();
         }
         if server.is_healing()
-            && let Err(error) = host::internal::extend_start_timeout(EXTENSION)
+            && let Err(error) = host::extend_start_timeout(EXTENSION)
             && !std::mem::replace(&mut has_warned, true)
         {
             log::warn("failed to extend systemd's start timeout", &[error_field(&error)]);

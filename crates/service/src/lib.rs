@@ -6,11 +6,9 @@
 pub mod auth;
 mod background;
 mod backup;
-mod deprecated;
 pub mod grpc;
-pub mod internal;
 pub mod node;
-mod peer_client;
+pub mod peer_client;
 pub mod peers;
 mod queues;
 mod report;

@@ -11,6 +11,4 @@
 pub mod backups;
 pub mod checkers;
 pub mod cluster;
-mod deprecated;
-pub mod internal;
 pub mod recovery;

@@ -2,8 +2,6 @@
 
 use world::recovery::RecoveryPath;
 
-pub use crate::deprecated::recovery::*;
-
 /// The reason why runs need not reach a recovery path, or `None` if a few hundred runs must reach it.
 pub fn exemption(path: RecoveryPath) -> Option<&'static str> {
     Some(match path {

@@ -5,17 +5,15 @@
 //! when to sync, and a failed write is never retried.
 
 mod codec;
-mod deprecated;
 mod error;
-pub mod internal;
-mod names;
-mod open;
+pub mod names;
+pub mod open;
 mod overwritten;
 mod purge;
 mod received;
 mod records;
 mod replay;
-mod salvage;
+pub mod salvage;
 mod segment;
 pub mod snap;
 mod tail;

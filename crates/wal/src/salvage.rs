@@ -9,7 +9,7 @@ use api::pb::raftpb::{Entry, HardState};
 use api::pb::walpb;
 use bytes::Bytes;
 use prost::Message;
-use world::internal::is_io_error;
+use world::disk::is_io_error;
 use world::{DynDisk, OpenMode};
 
 use crate::WalError;

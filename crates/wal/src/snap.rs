@@ -17,8 +17,6 @@ use crate::SnapError;
 use crate::error::IoContext;
 use crate::names::parse_hex16;
 
-pub use crate::deprecated::snap::*;
-
 /// Permission bits before the umask, as in etcd.
 pub(crate) const MODE: u32 = 0o666;
 

@@ -149,7 +149,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// bytes until the file has grown to cover them: a real disk raises SIGBUS. Later writes are visible in the map.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Map>>;
     /// The first page that the disk has failed to read for a map. The map shows zeros there, until the page is written.
-    /// Without [`crate::internal::survive_read_errors`], such a failure ends the process.
+    /// Without [`crate::os::read_errors::survive_read_errors`], such a failure ends the process.
     fn unreadable_offset(&self) -> Option<u64> {
         None
     }

@@ -4,12 +4,10 @@
 //! implementation, and the only code that maps files. `sim` is an in-memory disk that can lose or tear unsynced writes,
 //! and corrupt data. Neither interprets file contents.
 
-mod cold;
-mod deprecated;
-mod disk;
+pub mod cold;
+pub mod disk;
 pub mod fail;
 pub mod interleave;
-pub mod internal;
 pub mod os;
 pub mod recovery;
 #[cfg(any(test, feature = "sim"))]

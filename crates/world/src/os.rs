@@ -2,9 +2,9 @@
 #![allow(unsafe_code)] // memory maps and libc calls; each use has a SAFETY comment
 
 mod delalloc;
-pub(crate) mod kill_timer;
-pub(crate) mod page_cache;
-pub(crate) mod read_errors;
+pub mod kill_timer;
+pub mod page_cache;
+pub mod read_errors;
 mod residency;
 
 use std::fs::{File, OpenOptions};
@@ -21,8 +21,6 @@ use rustix::io::Errno;
 
 use crate::disk::copy_through_memory;
 use crate::{Clock, DirEntry, Disk, DiskFile, Map, OpenMode, Rng};
-
-pub use crate::deprecated::os::*;
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]

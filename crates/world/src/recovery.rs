@@ -1,8 +1,6 @@
 //! Markers for recovery paths: code that runs only after an earlier failure. The simulator counts them, to check that
 //! every path is exercised. In production, a marker compiles to nothing.
 
-pub use crate::deprecated::recovery::*;
-
 macro_rules! recovery_paths {
     ($($name:ident: $package:literal, $description:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,7 +9,6 @@ mod authorities;
 mod certificate;
 mod chains;
 mod constraints;
-mod deprecated;
 mod extensions;
 mod names;
 pub mod pem;

@@ -69,3 +69,9 @@ fn trimmed(line: &[u8]) -> &[u8] {
     let end = line.iter().rposition(|byte| !b" \t".contains(byte)).map_or(0, |last| last + 1);
     &line[..end]
 }
+
+/// When the first certificate of a PEM file is valid, in Unix seconds.
+pub fn first_validity(text: &[u8]) -> Option<std::ops::Range<i64>> {
+    let certificate = crate::Certificate::read(&blocks(text).first()?.content).ok()?;
+    Some(certificate.valid_from()..certificate.expiry())
+}

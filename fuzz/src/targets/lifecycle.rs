@@ -18,7 +18,7 @@ use member::lifecycle::{
 };
 use member::repair::{Evidence, Quarantine};
 use prost::Message;
-use service::internal::messages::{self, JoinRequest};
+use service::peer_client::healing::JoinRequest;
 use world::sim::SimDisk;
 
 use super::Iteration;
@@ -108,8 +108,11 @@ fn edit_members(members: &mut Vec<Member>, rng: &mut FuzzRng<'_>) {
 }
 
 fn encode_status(status: &Status) -> Bytes {
-    let members = status.cluster.as_ref().map(|cluster| messages::members_json(&cluster.members));
-    messages::encode_status(status.clone(), members.unwrap_or_default())
+    let members = status
+        .cluster
+        .as_ref()
+        .map(|cluster| service::peers::endpoints::members_json(&cluster.members));
+    service::peer_client::status::encode(status.clone(), members.unwrap_or_default())
 }
 
 /// The status of a working member.
@@ -157,8 +160,11 @@ fn transmit_status(mut status: Status, rng: &mut FuzzRng<'_>) -> Option<Status> 
     if rng.one_in(3) {
         rng.edit(|rng| protobuf::edit(&mut body, &TOKENS, rng));
     }
-    let decoded = bounded(body.len(), || messages::decode_status(body.into()))?;
-    assert_eq!(messages::decode_status(encode_status(&decoded)).as_ref(), Some(&decoded));
+    let decoded = bounded(body.len(), || service::peer_client::status::decode(body.into()))?;
+    assert_eq!(
+        service::peer_client::status::decode(encode_status(&decoded)).as_ref(),
+        Some(&decoded)
+    );
     Some(decoded)
 }
 
@@ -186,7 +192,7 @@ fn admit(request: JoinRequest, mut members: Vec<Member>) -> Result<Bytes, String
     let mut admissions = Admissions::default();
     for _ in 0..members.len() + 2 {
         match admissions.next(&applicant, &members, 1, Duration::ZERO)? {
-            Admit::Done => return Ok(messages::members_json(&members)),
+            Admit::Done => return Ok(service::peers::endpoints::members_json(&members)),
             Admit::Remove(id) => {
                 let is_former = |member: &Member| {
                     let has_url = member.peer_urls.iter().any(|url| applicant.peer_urls.contains(url));
@@ -344,7 +350,7 @@ impl Driver {
         if rng.one_in(2) {
             rng.edit(|rng| rng.edit_text(&mut body, &TOKENS));
         }
-        bounded(body.len(), || messages::members_from_json(&body)).map_err(|error| error.to_string())
+        bounded(body.len(), || service::peer_client::calls::members_from_json(&body)).map_err(|error| error.to_string())
     }
 
     fn start(&self, entry: Entry) {
@@ -369,17 +375,18 @@ impl Driver {
                 && cluster == Some(self.cluster.cluster_id),
             "the donor is unfit: {status:?}"
         );
-        let mut offer = messages::Offer {
+        let mut offer = service::peer_client::healing::Offer {
             token: 1,
             size: COPY_BYTES,
-            ..messages::Offer::default()
+            ..service::peer_client::healing::Offer::default()
         };
         offer.message.snapshot.get_or_insert_default().metadata = Some(raftpb::SnapshotMetadata {
             conf_state: None,
             index: Some(20),
             term: Some(2),
         });
-        let messages::Offer { token, size, message } = transmit(&offer, rng).ok_or("the offer is invalid")?;
+        let service::peer_client::healing::Offer { token, size, message } =
+            transmit(&offer, rng).ok_or("the offer is invalid")?;
         Ok(Box::new(Offer { token, size, message }))
     }
 

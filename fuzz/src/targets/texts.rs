@@ -3,9 +3,9 @@
 use client::srv;
 use compat::duration::GoDuration;
 use compat::{goflag, pflag, strconv, url};
+use config::{Config, flags};
 use member::auth::AuthInfo;
-use server::auth::jwt::Jwt;
-use server::config::{self, Config, flags};
+use service::auth::jwt::Jwt;
 
 use super::Iteration;
 

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use compat::cobra::{self, Kind};
-use server::config::flags::{self, Bind};
-use server::config::subcommands::ETCD;
+use config::flags::{self, Bind};
+use proxy::commands::ETCD;
 
 /// The scripts, by path relative to `/usr/share`.
 pub fn server() -> Vec<(String, String)> {

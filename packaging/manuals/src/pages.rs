@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use compat::cobra::Command;
-use server::config::flags;
-use server::config::subcommands::ETCD;
-use server::metrics::{IDLE, is_idle};
+use config::flags;
+use proxy::commands::ETCD;
+use telemetry::metrics::{IDLE, is_idle};
 
 /// The flags of every command, by its full name.
 type Commands = BTreeMap<String, BTreeSet<&'static str>>;

@@ -1,8 +1,8 @@
 //! `etcd(1)`.
 
-use server::config::flags::{Bind, Flag, GROUPS};
-use server::config::help::ETCD_VERSION;
-use server::config::subcommands::ETCD;
+use config::flags::{Bind, Flag, GROUPS};
+use config::help::ETCD_VERSION;
+use proxy::commands::ETCD;
 
 use crate::roff::Page;
 use crate::tool_page::describe;
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn every_flag_has_its_entry() {
         let page = page();
-        for flag in server::config::flags::all() {
+        for flag in config::flags::all() {
             let entry = format!(".TP\n\\fB\\-\\-{}\\fR", flag.name.replace('-', "\\-"));
             assert!(page.contains(&entry), "--{}", flag.name);
             assert!(page.contains(&flag.variable()), "{}", flag.variable());

@@ -1,7 +1,7 @@
 //! The man page and completion scripts of a tool, generated from its command tree.
 
 use compat::cobra::{self, Command, Flag};
-use server::config::help::ETCD_VERSION;
+use config::help::ETCD_VERSION;
 
 use crate::roff::Page;
 

@@ -5,7 +5,6 @@
 //! in a sandbox of its own. A trial starts the `hosts`, injects `faults` under the load of `clients`, and applies the
 //! `checks`. `endurance` draws its schedule from a seed instead. `commands` serve other suites.
 
-mod aliases;
 mod checks;
 mod clients;
 mod commands;
@@ -48,6 +47,6 @@ fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
         "trial" => runtime()?.block_on(trial::run(serde_json::from_str(&rest.collect::<String>())?)),
         "writer" => runtime()?.block_on(writer::run(rest)),
         "dns" => dns::run(rest).map(|never| match never {}),
-        _ => runner::run(&Options::parse(aliases::translate(arguments)?.into_iter())?),
+        other => anyhow::bail!("unknown command {other}; --help lists the commands"),
     }
 }

@@ -158,11 +158,10 @@ fn assert_no_module_cycle(name: &str, user: &str, used: &str) {
         }
         let top = path.strip_prefix(&source).expect("below src").iter().next().expect("a name");
         let module = top.to_string_lossy().trim_end_matches(".rs").to_owned();
-        // Aliases and the modules that re-export them refer to each other.
         let is_test = path
             .strip_prefix(&source)
             .is_ok_and(|path| path.to_string_lossy().contains("tests"));
-        if module == "deprecated" || is_test {
+        if is_test {
             continue;
         }
         // Links in comments and the imports of unit tests are no dependencies.

@@ -153,3 +153,10 @@ fn every_request_path_step_names_a_source_path() {
         assert!(!paths(step).is_empty(), "no path in: {step}");
     }
 }
+
+/// The stage `clippy` compiles that file.
+#[test]
+fn the_embedding_example_is_the_compiled_one() {
+    let example = read("examples/embedded/examples/manual.rs");
+    assert!(read("docs/reference/embedding.md").contains(&format!("```rust\n{example}```")));
+}

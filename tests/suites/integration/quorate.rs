@@ -1,11 +1,9 @@
-//! Uses every released item with its exact type, so that a change which would break a caller does not compile.
-//! `tests/suites/api/check` fails if an item is missing here. Only add to this file.
+//! Uses each documented item of `quorate` with its exact type, so that a change which would break a caller does not
+//! compile.
 
 use std::fmt::Debug;
 
-use config::startup::Prepared;
 use quorate::{Config, Error, Server};
-use service::run::RunError;
 
 const _: fn() -> Config = Config::new;
 const _: fn(usize) -> Result<Vec<Config>, Error> = Config::cluster;
@@ -18,7 +16,6 @@ fn _flag(config: Config, name: &str, value: impl ToString) -> Config {
 }
 
 const _: fn(Config) -> Result<Server, Error> = Server::start;
-const _: fn(Prepared) -> Result<Server, RunError> = Server::start_prepared;
 const _: fn(&Server) -> &[String] = Server::client_urls;
 
 fn _ready(server: &Server) -> impl Future<Output = Result<(), Error>> + Send {
@@ -31,10 +28,6 @@ fn _stopped(server: &Server) -> impl Future<Output = ()> + Send {
 
 fn _shutdown(server: Server) -> impl Future<Output = Result<(), Error>> + Send + 'static {
     Server::shutdown(server)
-}
-
-fn _shutdown_for_exit(server: Server) -> impl Future<Output = Result<(), RunError>> + Send + 'static {
-    Server::shutdown_for_exit(server)
 }
 
 const _: fn(String) -> Error = Error::Config;

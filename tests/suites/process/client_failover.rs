@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use api::Error;
 use api::pb::etcdserverpb as pb;
-use client::internal::{LeaseKeeper, ReadAhead, Update, WatchSet};
+use client::lease::LeaseKeeper;
+use client::watch::{ReadAhead, Update, WatchSet};
 use client::{Client, Watch};
 use testkit::cluster::{Cluster, ConfigStyle, configure, flags, named_spec};
 use testkit::member::{Member, Signal};

@@ -155,7 +155,7 @@ fn silent_connections_are_evicted_at_the_limit() {
     const SLOTS: usize = 30;
     let dir = tempfile::tempdir().expect("a directory");
     let mut spec = MemberSpec::new(dir.path());
-    spec.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
+    spec.shell = Some(format!("ulimit -n {}", host::RESERVED_FILES as usize + SLOTS));
     let member = spec.start();
     let silent = |count: usize| -> Vec<TcpStream> {
         let connect = |_| TcpStream::connect(&member.endpoint).expect("a connection");
@@ -185,7 +185,7 @@ fn probes_are_answered_while_clients_hold_every_connection() {
     let dir = tempfile::tempdir().expect("a directory");
     let metrics = format!("127.0.0.1:{}", free_port());
     let mut spec = MemberSpec::new(dir.path()).with(&[&format!("--listen-metrics-urls=http://{metrics}")]);
-    spec.shell = Some(format!("ulimit -n {}", server::host::RESERVED_FILES as usize + SLOTS));
+    spec.shell = Some(format!("ulimit -n {}", host::RESERVED_FILES as usize + SLOTS));
     let member = spec.start();
     let leak = |endpoint: &str| {
         let mut connection = TcpStream::connect(endpoint).expect("a connection");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http2::client::Client;
 use http2::{Encoded, Metadata};
 use prost::Message;
-use server::metrics::is_idle;
+use telemetry::metrics::is_idle;
 
 use testkit::member::{Member, MemberSpec, Signal};
 use testkit::ports::free_port;

@@ -163,7 +163,7 @@ async fn the_liveness_probe_passes_while_the_member_is_stopped_for_a_repair() {
     let probe = async || {
         let response = http(&address, "GET /livez HTTP/1.1").unwrap_or_default();
         // Only a process without a running member sends this header.
-        ensure(response.contains(api::internal::STATE_HEADER), "the member still runs").map(|()| response)
+        ensure(response.contains(api::STATE_HEADER), "the member still runs").map(|()| response)
     };
     let response = until(probe, || cluster.log(follower)).await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");

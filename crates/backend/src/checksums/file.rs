@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bolt::internal::Label;
+use bolt::label::Label;
 use bolt::{Announcement, Db, UsedPages};
 use parking_lot::Mutex;
 use world::{DiskFile, DynDisk, OpenMode};

@@ -4,7 +4,7 @@ use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bolt::internal::Label;
+use bolt::label::Label;
 use bytes::Buf;
 use prost::Message;
 use world::DiskFile;

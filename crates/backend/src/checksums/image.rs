@@ -7,7 +7,8 @@ use std::io;
 use std::ops::Range;
 
 use bolt::Element;
-use bolt::internal::{Bounds, Content, ImageSlice, Layout};
+use bolt::layout::{Content, ImageSlice, Layout};
+use bolt::slices::Bounds;
 
 use super::{Checks, Digest, Position, SMALL_BUCKETS_DIFFER, small_sum};
 use crate::{BackendError, Bucket, ReadView, RevisionKey, open};

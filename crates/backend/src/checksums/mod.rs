@@ -13,7 +13,7 @@ mod rewrite;
 mod scan;
 mod startup;
 mod table;
-pub(crate) mod testimony;
+pub mod testimony;
 
 use std::ops::Range;
 use std::path::PathBuf;

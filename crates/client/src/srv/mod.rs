@@ -10,7 +10,6 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-pub use crate::deprecated::srv::*;
 pub use message::{Malformed, Response, encode_query, parse_response};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -14,7 +14,6 @@ mod script;
 mod tests;
 mod values;
 
-pub use crate::deprecated::cobra::*;
 pub use flag::{Flag, Kind, Value};
 pub use script::{SHELLS, script};
 pub use values::Values;

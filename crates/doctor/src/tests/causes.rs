@@ -196,7 +196,7 @@ fn voters_that_are_starting_need_no_recovery() {
     for id in [2, 3] {
         evidence.probes[id - 1].errors = [
             ("Status".to_owned(), "no response in time".to_owned()),
-            ("/metrics".to_owned(), format!("{}opening the database", crate::internal::WAITING)),
+            ("/metrics".to_owned(), format!("{}opening the database", crate::evidence::WAITING)),
         ]
         .into();
         let advice = advice(&evidence);

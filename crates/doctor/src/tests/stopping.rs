@@ -96,7 +96,7 @@ fn only_some_failures_show_that_no_member_runs_at_an_endpoint() {
     }
 
     let mut joining = failed("no response in time");
-    let reason = format!("{}waiting to join a cluster", crate::internal::WAITING);
+    let reason = format!("{}waiting to join a cluster", crate::evidence::WAITING);
     joining.errors.insert("/metrics".to_owned(), reason);
     assert_eq!(inconclusive_failure(&joining), None);
     assert_eq!(inconclusive_failure(&healthy().probes[0]), None);

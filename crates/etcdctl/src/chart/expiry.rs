@@ -21,7 +21,7 @@ pub fn check(context: &Context) -> Result<(), Exit> {
     for path in context.arguments.iter().map(Path::new) {
         let pem = std::fs::read(path).map_err(|error| Exit::new(ERROR, errno::at_path("read", path, &error)))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let validity = etcdutl::internal::validity(&pem);
+        let validity = x509::pem::first_validity(&pem);
         let validity = validity.ok_or_else(|| Exit::new(ERROR, format!("{name} holds no certificate")))?;
         let expiry = ::backup::Moment { seconds: validity.end };
         print_line(&format!("{name} is valid until {}.", expiry.rfc3339()));

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use api::Error;
 use api::pb::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
-use client::internal::NoSuchHost;
+use client::net::dns::NoSuchHost;
 use compat::errno;
-use doctor::internal::stopping::{self, Refusal};
+use doctor::stopping::{self, Refusal};
 use futures_util::future::join_all;
 
 use super::print_line;

@@ -190,7 +190,7 @@ struct Examination<'c> {
 }
 
 fn is_tls_error(error: &str) -> bool {
-    !error.starts_with(doctor::internal::WAITING)
+    !error.starts_with(doctor::evidence::WAITING)
         && ["tls: ", "x509: ", "fatal alert"].iter().any(|mark| error.contains(mark))
 }
 

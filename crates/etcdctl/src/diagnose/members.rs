@@ -142,10 +142,10 @@ impl Connection {
         let response = self.get(path).await?;
         if response.status().is_success() {
             Ok(response.into_body())
-        } else if response.headers().contains_key(api::internal::STATE_HEADER) {
+        } else if response.headers().contains_key(api::STATE_HEADER) {
             Err(format!(
                 "{}{}",
-                doctor::internal::WAITING,
+                doctor::evidence::WAITING,
                 String::from_utf8_lossy(response.body()).trim_end()
             ))
         } else {

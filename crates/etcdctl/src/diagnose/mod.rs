@@ -78,7 +78,7 @@ async fn doctor(mut context: Context) -> Result<doctor::Severity, Exit> {
     }
     let output = output::Output {
         diagnosis: &diagnosis,
-        certificates: doctor::internal::certificates(&evidence),
+        certificates: doctor::certificates::certificates(&evidence),
     };
     match printer.format {
         Format::Json => print::out(output.json().as_bytes()),

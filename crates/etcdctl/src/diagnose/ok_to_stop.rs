@@ -1,9 +1,9 @@
-//! `member ok-to-stop`: examines the cluster as the doctor does, until `doctor::internal::stopping` agrees.
+//! `member ok-to-stop`: examines the cluster as the doctor does, until `doctor::stopping` agrees.
 
 use std::time::{Duration, Instant};
 
 use doctor::Evidence;
-use doctor::internal::stopping::{self, Refusal};
+use doctor::stopping::{self, Refusal};
 
 use super::examine;
 use super::members::Members;

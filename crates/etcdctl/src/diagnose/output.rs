@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use compat::gojson;
 use doctor::Diagnosis;
-use doctor::internal::CertificateSummary;
+use doctor::certificates::CertificateSummary;
 
 #[derive(serde::Serialize)]
 pub struct Output<'d> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use api::pb::quorate::MemberInfo;
 use client::Endpoint;
 use client::tls::{ClientConfig, InsecureServerVerifier};
-use doctor::internal::{PeerAccess, PeerPort};
+use doctor::evidence::{PeerAccess, PeerPort};
 use futures_util::future::join_all;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::sign::CertifiedKey;

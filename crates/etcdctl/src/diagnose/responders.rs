@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::{ClusterId, MemberId};
 use client::Client;
-use doctor::internal::Identity;
+use doctor::evidence::Identity;
 use futures_util::future::join_all;
 
 use super::members::{Connection, Members};

@@ -8,8 +8,8 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::internal::ReadAhead;
 use client::tls::Files;
+use client::watch::ReadAhead;
 use client::{Client, Watch};
 
 use crate::exit::{ERROR, Exit};

@@ -4,8 +4,8 @@
 //! voters are a quorum by themselves.
 
 use api::{ClusterId, MemberId};
+use member::bootstrap::assessment::{Assessment, Overview, Plan};
 use member::cluster::{Member, State};
-use member::internal::assessment::{Assessment, Overview, Plan};
 
 pub struct Choice {
     pub plan: Plan,

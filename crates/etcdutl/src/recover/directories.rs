@@ -1,8 +1,8 @@
 //! Divides the directories into the cluster to recover and the others, and refuses if that could hide later writes.
 
 use api::ClusterId;
+use member::bootstrap::assessment::{Assessment, Plan};
 use member::cluster::State;
-use member::internal::assessment::{Assessment, Plan};
 use member::succession::Predecessor;
 use world::DynDisk;
 

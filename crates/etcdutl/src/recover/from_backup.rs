@@ -8,8 +8,8 @@ use api::ClusterId;
 use backup::History;
 use backup::state::{Bookmark, State};
 use member::bootstrap::Config;
+use member::bootstrap::assessment::{Assessment, Plan, unused_path};
 use member::cluster::{self, Member};
-use member::internal::assessment::{Assessment, Plan, unused_path};
 use member::succession::Predecessor;
 use world::DynDisk;
 

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use api::MemberId;
 use member::bootstrap::Config;
+use member::bootstrap::assessment::{Assessment, Plan, unused_path};
 use member::cluster::Member;
 use member::cluster::id::member_id;
-use member::internal::assessment::{Assessment, Plan, unused_path};
 use world::DynDisk;
 
 use super::choice::Choice;

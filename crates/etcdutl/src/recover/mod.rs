@@ -9,6 +9,7 @@ mod choice;
 mod directories;
 mod divergence;
 pub(crate) mod from_backup;
+pub mod identity;
 mod lost_result;
 mod refusals;
 mod report;
@@ -19,8 +20,8 @@ pub(crate) mod survivor;
 use std::path::{Path, PathBuf};
 
 use api::MemberId;
+use member::bootstrap::assessment::{Assessment, Plan};
 use member::cluster::{Member, State};
-use member::internal::assessment::{Assessment, Plan};
 use member::succession::Predecessor;
 use world::DynDisk;
 
@@ -31,8 +32,6 @@ use crate::Failure;
 use crate::log::Logger;
 use crate::progress::Progress;
 use crate::restore::{Ancestry, Restore, Until, restore_from};
-
-pub use crate::deprecated::recover::*;
 
 /// The default of `--bump-revision`.
 const DEFAULT_BUMP: u64 = 1_000_000_000;

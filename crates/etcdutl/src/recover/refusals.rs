@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use member::bootstrap::Config;
-use member::internal::assessment::{Assessment, Plan, accept_command};
+use member::bootstrap::assessment::{Assessment, Plan, accept_command};
 use world::DynDisk;
 
 use super::choice::Choice;

@@ -3,8 +3,8 @@
 use std::time::UNIX_EPOCH;
 
 use backup::Moment;
+use member::bootstrap::assessment::{Assessment, Base, Overview, Plan, Source};
 use member::cluster::{Member, State};
-use member::internal::assessment::{Assessment, Base, Overview, Plan, Source};
 use world::DynDisk;
 
 use super::choice::{Choice, was_emptied};

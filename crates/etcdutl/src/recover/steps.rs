@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use member::bootstrap::assessment;
 use member::cluster::{Member, State};
-use member::internal::assessment;
 use world::DynDisk;
 
 use super::display_name;

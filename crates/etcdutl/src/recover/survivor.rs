@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
+use member::bootstrap::assessment::{Assessment, unused_path};
 use member::bootstrap::{Config, OpenError};
-use member::internal::assessment::{Assessment, unused_path};
 use member::succession::{Files, Lineage};
 use prost::Message;
 use world::DynDisk;

@@ -11,7 +11,7 @@
 
 mod estimator;
 pub mod gate;
-pub(crate) mod mixed;
+pub mod mixed;
 mod queue;
 mod schedule;
 #[cfg(test)]

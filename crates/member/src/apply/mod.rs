@@ -13,7 +13,7 @@ mod install;
 mod membership;
 mod nospace_alarm;
 mod outcome;
-pub(crate) mod short;
+pub mod short;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,6 @@ use crate::request::{self, AuthRequest, Request};
 use crate::snapshot::DiskSnapshot;
 use crate::stats::Progress;
 
-pub use crate::deprecated::apply::*;
 use nospace_alarm::NoSpaceAlarm;
 pub use outcome::{Applied, ApplyError, ApplyEvent, ApplyOutcome, Observer, RequestResult, Response};
 pub use short::is_short;

@@ -29,7 +29,6 @@ use permit::Permit;
 use state::State;
 use tokens::SimpleTokens;
 
-pub use crate::deprecated::auth::*;
 pub use crate::request::caller::AuthInfo;
 pub use state::{ROOT, check_name};
 

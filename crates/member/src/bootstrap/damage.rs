@@ -41,7 +41,7 @@ impl OpenError {
             OpenError::Wal(WalError::Disk { call, source, .. })
             | OpenError::Snap(SnapError::Disk { call, source, .. })
             | OpenError::Backend(BackendError::Open(backend::OpenError::Disk { action: call, source, .. })) => {
-                *call == "read" && world::internal::is_io_error(source)
+                *call == "read" && world::disk::is_io_error(source)
             }
             _ => false,
         }

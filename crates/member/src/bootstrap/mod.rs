@@ -3,13 +3,13 @@
 //! `docs/internals/data-directory.md#startup` and `docs/internals/peer-protocol.md#bootstrap` list the steps and checks. Where etcd would
 //! hang, or start with acknowledged writes lost, startup fails with advice.
 
-pub(crate) mod assessment;
+pub mod assessment;
 mod clean_stop;
 mod config;
 mod create;
 mod damage;
 mod database;
-pub(crate) mod default_member;
+pub mod default_member;
 mod first_contact;
 mod force;
 mod initial;
@@ -21,7 +21,7 @@ mod replay;
 pub mod restore;
 pub(crate) mod salvage;
 mod second_wal;
-pub(crate) mod unsynced;
+pub mod unsynced;
 mod v2;
 mod wal_scan;
 
@@ -54,7 +54,6 @@ use database::{Database, Loaded};
 use wal_scan::WalScan;
 use world::recovery::{RecoveryPath, mark};
 
-pub use crate::deprecated::bootstrap::*;
 pub use clean_stop::CleanStop;
 pub use config::{Config, RaftLog};
 pub use create::derive_ids;

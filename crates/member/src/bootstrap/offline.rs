@@ -22,8 +22,6 @@ use crate::propose::RequestIds;
 use crate::quota::Quota;
 use crate::stats::Progress;
 
-pub use crate::deprecated::bootstrap_offline::*;
-
 /// Operations per commit. Large, because no caller waits for a commit, and each costs two syncs.
 const BATCH_LIMIT: usize = 50_000;
 

@@ -3,7 +3,7 @@
 use api::MemberId;
 use api::pb::raftpb::{self, EntryType};
 use prost::Message;
-use wal::internal::Content;
+use wal::open::Content;
 use world::recovery::{RecoveryPath, mark};
 
 use super::database::Database;

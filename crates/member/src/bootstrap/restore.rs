@@ -19,8 +19,6 @@ use super::{Config, OpenError, create_dir_durably, sync_dirs};
 use crate::cluster::{Member, MemberChange, State};
 use crate::snapshot::DiskSnapshot;
 
-pub use crate::deprecated::bootstrap_restore::*;
-
 /// The term of a new cluster's initial entries.
 pub(super) const FIRST_TERM: Term = Term(1);
 

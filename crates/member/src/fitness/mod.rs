@@ -7,7 +7,7 @@
 //!
 //! Its clock counts ticks, so a member that was paused blames neither itself nor its peers for that time.
 
-pub(crate) mod limiter;
+pub mod limiter;
 mod pace;
 mod peers;
 mod placement;

@@ -21,7 +21,6 @@ use api::pb::etcdserverpb::LeaseCheckpoint;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-pub use crate::deprecated::lessor::*;
 use crate::limits::LEASE_CHECKPOINT_INTERVAL;
 use lease::Lease;
 use queue::Queue;

@@ -107,7 +107,7 @@ impl Storage {
     fn leftover_bytes(&self) -> u64 {
         let dir = self.config.snap_dir();
         let files = self.judged.as_ref().and_then(|_| self.disk.list(&dir).ok()).unwrap_or_default();
-        let leftovers = files.iter().filter(|file| wal::internal::is_leftover(file));
+        let leftovers = files.iter().filter(|file| wal::names::is_leftover(file));
         leftovers.map(|file| self.files.file_bytes(&dir.join(&file.name))).sum()
     }
 

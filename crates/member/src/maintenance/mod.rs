@@ -1,10 +1,10 @@
 //! The policies of background maintenance: when to compact, to defragment, and to raise a corruption alarm.
 
-pub(crate) mod budget;
+pub mod budget;
 pub mod commits;
 pub mod compaction;
 pub mod corruption;
 pub mod defrag;
-pub(crate) mod pacing;
-pub(crate) mod recheck;
+pub mod pacing;
+pub mod recheck;
 pub mod scrub;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use backend::internal::DiskCheck;
+use backend::checksums::DiskCheck;
 use backend::{Bucket, schema};
 use bytes::Bytes;
 

@@ -46,7 +46,7 @@ fn damaged(evidence: Evidence, detail: impl ToString) -> Progress {
 }
 
 fn is_read_error(error: &WalError) -> bool {
-    matches!(error, WalError::Disk { call: "read", source, .. } if world::internal::is_io_error(source))
+    matches!(error, WalError::Disk { call: "read", source, .. } if world::disk::is_io_error(source))
 }
 
 impl Scrub {

@@ -175,7 +175,7 @@ impl Files {
     }
 
     fn unverified_path(&self) -> PathBuf {
-        backend::internal::unverified_marker(&self.member_dir.join("checksums"))
+        backend::checksums::unverified_marker(&self.member_dir.join("checksums"))
     }
 
     /// See [`crate::lifecycle::Status::is_verified`].

@@ -27,7 +27,7 @@ mod storage;
 mod strangers;
 mod unproven;
 mod wal_reader;
-pub(crate) mod wal_surveyor;
+pub mod wal_surveyor;
 mod wal_writes;
 
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! with a consistent index at or above the snapshot's. Then the `.snap` file is written and synced, and the WAL records
 //! it. Only then are older segments unlocked.
 
-pub(crate) mod parts;
+pub mod parts;
 mod receive;
 mod send;
 

@@ -24,8 +24,6 @@ use recent::RecentChanges;
 use tree::{Tree, Visit, Walk};
 use versions::Versions;
 
-pub use crate::deprecated::index::*;
-
 /// Keys that a walk visits before it releases the lock.
 const SLICE_KEYS: usize = 512;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use world::internal::cold;
+use world::cold;
 
 use super::event::{SharedEvent, stored_event};
 use super::router::{Router, Target};

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use prost::encoding::{encode_varint, encoded_len_varint};
-use world::internal::cold;
+use world::cold;
 
 use super::overflow::{Charge, Overflow};
 use super::{History, HistoryError};

@@ -43,7 +43,6 @@ use bytes::Bytes;
 
 use crate::index::KeyRange;
 
-pub use crate::deprecated::watch::*;
 pub use event::{Event, EventKind, Previous, TxnEvents};
 pub use hub::{WatchHub, WatchMetrics};
 pub use response::{Events, RawWatchResponse};

@@ -93,10 +93,6 @@ impl WatchStream {
         self.queue.has_long_lookup(POLL_RESPONSES)
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "does nothing: queued events stay in the stream's bounded queue")]
-    pub fn give_back(&self) {}
-
     fn create(&self, request: WatchCreateRequest) {
         // Without a start revision, the watcher starts after all appended events, whether or not they are routed yet.
         if !self.hub.has_high_fanout() {

@@ -21,7 +21,6 @@ use telemetry::log::{self, error_field};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 
-pub use crate::deprecated::accept::*;
 use crate::tls::{self, ClientIdentity, ServerTls};
 pub use limiter::{ConnectionLimiter, ConnectionSlot};
 use listener::Accepted;

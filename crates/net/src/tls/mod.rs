@@ -12,7 +12,6 @@ mod outbound;
 mod reasons;
 mod sni;
 
-pub use crate::deprecated::tls::*;
 pub use identity::ClientIdentity;
 pub use names::check_source_address;
 pub(crate) use names::verify_source_address;
@@ -21,7 +20,7 @@ pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
 use certificates::ReloadingCertificate;
-use client::internal::FileStamp;
+use client::tls::reloading::FileStamp;
 use client::tls::{Authorities, CertVerifier, FileError};
 use compat::errno;
 use compat::strconv::quote;

@@ -3,7 +3,7 @@
 use super::certificates::ReloadingCertificate;
 use super::names::AllowedNames;
 use super::{TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
-use client::internal::FileStamp;
+use client::tls::reloading::FileStamp;
 use client::tls::{Authorities, CertVerifier, InsecureServerVerifier};
 use parking_lot::Mutex;
 use rustls::ClientConfig;

@@ -8,7 +8,7 @@ use api::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use api::pb::mvccpb::Event;
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::internal::NO_WATCH;
+use client::watch::NO_WATCH;
 use http2::{Code, Encoded, MessageSender, Status};
 use prost::Message;
 use tokio::sync::Notify;

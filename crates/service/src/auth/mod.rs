@@ -13,7 +13,6 @@ use config::startup::Refusal;
 use member::auth::password;
 use telemetry::log::{self, field};
 
-pub use crate::deprecated::auth::*;
 pub use caller::Caller;
 pub(crate) use caller::cancellation_status;
 use jwt::Jwt;

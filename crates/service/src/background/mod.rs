@@ -15,7 +15,7 @@ pub mod versions;
 
 use std::sync::Arc;
 
-use config::internal::Feature;
+use config::feature_gates::Feature;
 use config::startup::Prepared;
 use member::maintenance::corruption::Kind;
 use member::repair::Files;

@@ -1,10 +1,10 @@
-//! Steps `member::internal::recheck` while this member is quarantined for its database.
+//! Steps `member::maintenance::recheck` while this member is quarantined for its database.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use member::internal::budget::Urgency;
-use member::internal::recheck::{Recheck, Step};
+use member::maintenance::budget::Urgency;
+use member::maintenance::recheck::{Recheck, Step};
 use member::repair::{Files, Quarantine};
 use telemetry::log::{self, field};
 

@@ -26,7 +26,7 @@ impl Reader {
 
 /// Such an error counts as damage if it repeats.
 fn is_io_error(error: &WalError) -> bool {
-    matches!(error, WalError::Disk { source, .. } if world::internal::is_io_error(source))
+    matches!(error, WalError::Disk { source, .. } if world::disk::is_io_error(source))
 }
 
 pub struct WalEntries {

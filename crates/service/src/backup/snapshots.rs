@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use backend::{Bucket, ReadView, RevisionKey, schema};
 use backup::uploader::Position;
 use backup::{Target, snapshot};
-use member::internal::budget::Urgency;
+use member::maintenance::budget::Urgency;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -9,12 +9,12 @@ use api::pb::etcdserverpb::alarm_request::AlarmAction;
 use api::{Code, MemberId, Status};
 use aws_lc_rs::digest::{Context, SHA256};
 use backend::BackendError;
-use backend::internal::VerifiedImage;
+use backend::checksums::VerifiedImage;
 use bytes::Bytes;
 use compat::sizes;
 use http2::Encoded;
 use member::apply::Response;
-use member::internal::budget::Urgency;
+use member::maintenance::budget::Urgency;
 use member::propose::Body;
 use prost::Message;
 use telemetry::log::{self, field};
@@ -237,7 +237,7 @@ impl SnapshotReader {
         };
         if self.is_done && self.may_lack_writes {
             let text = EARLY_COMMIT_WARNING.to_owned();
-            let parts = [response.encode_to_vec(), api::internal::SnapshotWarning { text }.encode_to_vec()];
+            let parts = [response.encode_to_vec(), api::SnapshotWarning { text }.encode_to_vec()];
             return Ok(Some(Encoded::from(parts.concat())));
         }
         Ok(Some(Encoded::message(&response)))

@@ -18,7 +18,7 @@ use telemetry::metrics::Metrics;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use world::Rng;
-use world::internal::cold::if_cached;
+use world::cold::if_cached;
 
 use super::resume_points::ResumePoints;
 use super::streams::{Requests, Responses};

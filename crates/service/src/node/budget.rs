@@ -1,8 +1,8 @@
-//! Charges background work to `member::internal::budget`.
+//! Charges background work to `member::maintenance::budget`.
 
 use std::time::Duration;
 
-use member::internal::budget::Urgency;
+use member::maintenance::budget::Urgency;
 
 use super::Node;
 

@@ -1,7 +1,7 @@
 //! Passes reads that meet a cold page to threads that only wait for the disk. A read may therefore run twice.
 
 use api::Status;
-use world::internal::cold::if_cached;
+use world::cold::if_cached;
 
 use super::Node;
 use crate::queues::{Client, Pool};

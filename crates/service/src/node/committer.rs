@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::{Code, Error, Status};
 use crossbeam_channel::Sender;
-use member::internal::pacing;
+use member::maintenance::pacing;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Status;
-use backend::internal::VerifiedImage;
+use backend::checksums::VerifiedImage;
 use backend::{BackendError, Digest, ReadView};
-use member::internal::budget::{MIN_CHARGE, Urgency};
+use member::maintenance::budget::{MIN_CHARGE, Urgency};
 use parking_lot::Mutex;
 
 use super::Node;

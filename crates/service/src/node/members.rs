@@ -304,7 +304,7 @@ fn certificate_not_forwardable(leader: &Member) -> Status {
     let urls = leader.client_urls.join(",");
     let text = format!(
         "etcdserver: a client certificate cannot be forwarded; {} ({urls})",
-        api::internal::ASK_THE_LEADER
+        api::ASK_THE_LEADER
     );
     Status::new(Code::PermissionDenied, text)
 }

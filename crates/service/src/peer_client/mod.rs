@@ -1,14 +1,14 @@
 //! Requests to other members outside Raft: versions, membership, leases, promotions and hashes.
 
-pub(crate) mod calls;
+pub mod calls;
 pub(crate) mod failed_start;
-pub(crate) mod healing;
+pub mod healing;
 pub(crate) mod identity;
 mod long_call;
 pub(crate) mod relay;
 pub(crate) mod renewals;
 pub(crate) mod secret;
-pub(crate) mod status;
+pub mod status;
 
 pub use calls::{Forwarded, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader, RemoteVersions};
 pub use identity::{LocalIdentity, PeerIdentity};

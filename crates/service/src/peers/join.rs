@@ -16,8 +16,6 @@ use telemetry::log::{self, error_field, field};
 
 use crate::peer_client::{Peers, RemoteCluster, RemoteVersions};
 
-pub use crate::deprecated::peers_join::*;
-
 /// The timeout per peer URL with `--initial-cluster-state=new`.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout per peer URL with `--initial-cluster-state=existing`.

@@ -1,6 +1,6 @@
 //! The peer port: the Raft transport's view of the member, the other endpoints, and the checks of a starting member.
 
-pub(crate) mod endpoints;
+pub mod endpoints;
 pub(crate) mod first_contact;
 pub(crate) mod healing;
 pub mod join;
@@ -18,7 +18,6 @@ pub use net::dial::{BoxStream, Dialler, Stream};
 pub use net::fetch::{Call, CallError, Client as Fetcher};
 pub use removal as lookout;
 
-pub use crate::deprecated::peers::*;
 pub use crate::peer_client::{
     CLUSTER_ID, Forwarded, LocalIdentity, PeerIdentity, Peers, Promotion, RemoteCluster, RemoteHash, RemoteHeader,
     RemoteVersions,

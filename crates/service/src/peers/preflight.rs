@@ -13,8 +13,6 @@ use tokio::task::JoinSet;
 use super::Peers;
 use crate::peer_client::LocalIdentity;
 
-pub use crate::deprecated::peers_preflight::*;
-
 /// The timeout for probing this member's own peer URLs. Usually this process responds there, immediately.
 const DUPLICATE_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 

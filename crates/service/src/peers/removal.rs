@@ -17,8 +17,6 @@ use super::succession::Succession;
 use crate::node::Node;
 use crate::peer_client::{LocalIdentity, PeerIdentity};
 
-pub use crate::deprecated::peers_lookout::*;
-
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's message, which operators search for.
 pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -39,9 +37,6 @@ pub struct RemovalMonitor {
     /// The same signal, for the search for a successor.
     suspects_changed: Notify,
 }
-
-#[deprecated(note = "renamed to `RemovalMonitor`")]
-pub type Lookout = RemovalMonitor;
 
 impl RemovalMonitor {
     /// Records a peer's response to this member's connection, and wakes [`watch`] if that changes anything.

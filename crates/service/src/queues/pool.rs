@@ -14,8 +14,6 @@ use tokio::sync::oneshot;
 
 use super::spawn;
 
-pub use crate::deprecated::threads_pool::*;
-
 /// The maximum number of tasks that one client may have queued in a pool. Further ones are rejected.
 pub const MAX_QUEUED_PER_CLIENT: usize = 4096;
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(100);

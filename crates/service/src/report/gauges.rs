@@ -12,7 +12,9 @@ use crate::node::Node;
 /// Sets the constant metrics, and registers a hook that refreshes the others before each scrape.
 pub fn register(metrics: &Metrics, node: &Arc<Node>, gates: &FeatureGates) {
     for gate in GATES {
-        let feature = config::internal::Feature::ALL.iter().find(|feature| feature.name() == gate.name);
+        let feature = config::feature_gates::Feature::ALL
+            .iter()
+            .find(|feature| feature.name() == gate.name);
         let enabled = feature.map_or_else(|| gates.is_on(gate.name), |feature| gates.is_enabled(*feature));
         let labels = [gate.name, gate.stage.title()];
         metrics.server_feature_enabled.with(&labels).set(i64::from(enabled));

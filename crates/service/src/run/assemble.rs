@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{MemberId, Term};
 use audit::Audit;
 use config::Config;
-use config::internal::Feature;
+use config::feature_gates::Feature;
 use config::startup::Prepared;
 use member::bootstrap::{self, FirstContact, OpenError, Unconfirmed};
 use member::cluster::Cluster;

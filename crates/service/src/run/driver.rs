@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use config::InitialCluster;
-use config::internal::Feature;
+use config::feature_gates::Feature;
 use config::startup::{Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
 use member::bootstrap::OpenError;

@@ -7,7 +7,7 @@ mod initial_auth;
 mod listeners;
 mod open;
 mod running;
-pub(crate) mod supervised;
+pub mod supervised;
 mod waiting;
 
 use std::io;

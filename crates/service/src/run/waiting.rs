@@ -163,7 +163,7 @@ async fn listen(listener: Listener, port: Arc<Port>, clients: ConnectionLimiter,
 
 async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receiver<bool>) {
     if port.kind == Kind::Client {
-        if !gateway::internal::hold_connection(&mut incoming, stop.clone()).await {
+        if !gateway::starting::hold(&mut incoming, stop.clone()).await {
             return;
         }
         if *stop.borrow() {
@@ -175,10 +175,9 @@ async fn serve(mut incoming: Incoming, port: Arc<Port>, mut stop: watch::Receive
     };
     let _slot = connection.place;
     // The client's own error says as much as a log line would.
-    let _ = peer::internal::serve_one_request(connection.stream, REQUEST_TIMEOUT, |uri, headers| {
-        respond(&port, uri, headers)
-    })
-    .await;
+    let _ =
+        peer::serve::serve_one_request(connection.stream, REQUEST_TIMEOUT, |uri, headers| respond(&port, uri, headers))
+            .await;
 }
 
 fn respond(port: &Port, uri: &Uri, request: &HeaderMap) -> Response<Bytes> {
@@ -201,7 +200,7 @@ fn respond(port: &Port, uri: &Uri, request: &HeaderMap) -> Response<Bytes> {
         port.callers.note(request);
         headers.clone_from(&shown.headers);
     }
-    headers.insert(api::internal::STATE_HEADER, HeaderValue::from_static(shown.phase.name()));
+    headers.insert(api::STATE_HEADER, HeaderValue::from_static(shown.phase.name()));
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
 }

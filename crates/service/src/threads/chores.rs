@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use member::internal::segments_from;
 use member::limits::PURGE_INTERVAL;
+use member::replicate::wal_surveyor::segments_from;
 use telemetry::log::{self, field};
 
 use super::Settings;

@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::pb::raftpb::Message;
-use backend::internal::RewritePolicy;
+use backend::checksums::RewritePolicy;
 use compat::sizes;
 use crossbeam_channel::{Receiver, after, never, select};
-use member::internal::budget::Urgency;
+use member::maintenance::budget::Urgency;
 use member::maintenance::commits::CommitPacer;
 use member::maintenance::defrag::{AutoDefrag, MIN_FREE_BYTES};
 use member::replicate::Input;

@@ -51,11 +51,6 @@ pub use crate::queues::{Client, CommitCommand, Pool, Pools, Queues, RaftCommand,
 /// How long a shutdown waits for each of the WAL, the applier and the database.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[deprecated(note = "renamed to `deliver_wakeups`")]
-pub async fn hand_out() {
-    deliver_wakeups().await;
-}
-
 /// The state machines from bootstrap. Each moves to its own thread.
 pub struct Machines {
     pub replicator: Replicator,
@@ -104,7 +99,7 @@ fn fatal(message: &str, error: &dyn std::fmt::Display) -> ! {
 /// For a state machine that must not wait for reads of the database.
 fn spawn_driver<M: Machine>(name: &str, queue: Arc<Combiner<M::Command>>, machine: M, tick: Option<Tick<M::Command>>) {
     spawn(name, move || {
-        world::internal::cold::mark_event_loop();
+        world::cold::mark_event_loop();
         queue.run(machine, tick);
     });
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded, never, select};
-use member::internal::budget::Urgency;
+use member::maintenance::budget::Urgency;
 use member::maintenance::scrub::{Progress, Scrub};
 use telemetry::log::{self, field};
 

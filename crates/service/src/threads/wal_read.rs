@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
-use member::internal::WalSurveyor;
+use member::replicate::wal_surveyor::WalSurveyor;
 use member::replicate::{Input, WalRead, WalReader};
 use telemetry::log::{self, field};
 use wal::WalError;

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-pub use crate::deprecated::checkers_history::*;
-
 /// Time since the start of the recording, in nanoseconds, from one monotonic clock for all clients.
 pub type Nanos = u64;
 

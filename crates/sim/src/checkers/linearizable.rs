@@ -12,8 +12,6 @@ use super::search::{Interval, SearchResult, search};
 use super::simplify::simplify;
 use super::{Done, Key, Nanos, Operation};
 
-pub use crate::deprecated::checkers_linearizable::*;
-
 /// The maximum number of search steps for one key. Beyond it, the result is [`Fault::GaveUp`].
 pub const MAX_STEPS_PER_KEY: u64 = 5_000_000;
 

@@ -31,5 +31,4 @@ pub mod timeline;
 pub mod watch_stream;
 pub mod watches;
 
-pub use crate::deprecated::checkers::*;
 pub use history::{Action, Done, Expect, Key, KeyResponse, Nanos, Operation, Revision, Seen, Value};

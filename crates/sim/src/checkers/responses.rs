@@ -20,8 +20,6 @@ use super::revisions::{self, Timed};
 use super::timeline::Timeline;
 use super::{Nanos, Revision};
 
-pub use crate::deprecated::checkers_responses::*;
-
 /// A completed call, as etcd's request and response messages. Calls without a response are not checked, but
 /// [`find_duplicate_put`] finds a put that took effect more than once.
 #[derive(Clone, Debug)]

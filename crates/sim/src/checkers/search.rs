@@ -13,8 +13,6 @@ use std::hash::Hash;
 
 use super::Nanos;
 
-pub use crate::deprecated::checkers_search::*;
-
 /// The sequential specification of an object.
 pub trait Model {
     type Input: PartialEq;

@@ -11,8 +11,6 @@ use api::pb::mvccpb::event::EventType;
 use super::Revision;
 use super::timeline::{Timeline, is_in_range};
 
-pub use crate::deprecated::checkers_watch_stream::*;
-
 /// Checks one watch of a key range, across all the streams on which it is resumed.
 #[derive(Clone, Debug)]
 pub struct WatchChecker {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use member::bootstrap;
 use member::handles::Handles;
-use member::internal::recheck::{Recheck, Step};
+use member::maintenance::recheck::{Recheck, Step};
 use member::maintenance::scrub::{Progress, Scrub};
 use member::repair::{Evidence, Quarantine, REPEAT_WINDOW};
 use world::Disk;

@@ -150,7 +150,7 @@ impl Cluster {
         let interval = match transfer.cause {
             TransferCause::CannotReplicate => DELAYS
                 .transfer_interval
-                .min(member::internal::OUTAGE_ELECTIONS * self.hosts[host].config.election()),
+                .min(member::fitness::limiter::OUTAGE_ELECTIONS * self.hosts[host].config.election()),
             _ => DELAYS.transfer_interval,
         };
         let interval = interval - Duration::from_micros(self.options.tick + 1_000);

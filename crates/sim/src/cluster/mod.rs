@@ -50,14 +50,13 @@ mod requests;
 mod restore;
 mod rng;
 mod run;
-pub(crate) mod succession;
+pub mod succession;
 mod trace;
 mod transport;
 mod watchers;
 
 use std::collections::BTreeMap;
 
-pub use crate::deprecated::cluster::*;
 pub use generator::RequestGenerator;
 pub use injected::InjectedBug;
 pub use options::{Operations, Options, Settings};

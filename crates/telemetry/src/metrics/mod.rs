@@ -15,7 +15,6 @@ mod value;
 #[cfg(test)]
 mod contract;
 
-pub use crate::deprecated::metrics::*;
 pub use cached::{CachedSeries, RequestType};
 pub use grpc::{Grpc, Method};
 pub use idle::{IDLE, is_idle};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use backend::internal::{DiskCheck, Record};
+use backend::checksums::{DiskCheck, Record};
 use backend::{Backend, BackendError, Batch, Options, Unusable};
 use world::Disk;
 use world::sim::{Fault, SimDisk};

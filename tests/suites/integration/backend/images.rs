@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
-use backend::internal::VerifiedImage;
+use backend::checksums::VerifiedImage;
 use backend::{Backend, BackendError, Batch, Bucket, Digest, RevisionKey};
 use world::sim::SimDisk;
 

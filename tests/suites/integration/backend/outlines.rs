@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api::{RaftIndex, Term};
-use backend::internal::RewritePolicy;
+use backend::checksums::RewritePolicy;
 use backend::{Backend, BackendError, Batch, Checksums, Committer, Options, RevisionKey};
 use prost::Message;
 use world::sim::{EIO, Fault, SimDisk};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use backend::{Backend, Batch, Bucket, Options, schema};
+use member::bootstrap::assessment::{Assessment, Plan, Source, rollback_warning};
 use member::bootstrap::offline::OfflineApplier;
 use member::bootstrap::{Config, Note};
-use member::internal::assessment::{Assessment, Plan, Source, rollback_warning};
 use member::lifecycle::{Entry, Event, Storage, Task, corruption_to_salvage};
 use member::propose::Body;
 use world::Disk;

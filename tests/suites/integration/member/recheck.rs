@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
-use backend::internal::DiskCheck;
+use backend::checksums::DiskCheck;
 use member::bootstrap::Config;
 use member::handles::Handles;
-use member::internal::recheck::{Recheck, Step};
+use member::maintenance::recheck::{Recheck, Step};
 use member::propose::Body;
 use world::Disk;
 use world::sim::SimDisk;

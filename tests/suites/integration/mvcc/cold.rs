@@ -13,7 +13,7 @@ use mvcc::watch::{Polled, WatchStream};
 use mvcc::{CompactJob, Step, StoreOptions};
 use prost::Message;
 use world::Rng;
-use world::internal::cold::{give_up, if_cached};
+use world::cold::{give_up, if_cached};
 use world::os::SplitMix;
 use world::sim::SimDisk;
 

@@ -78,7 +78,7 @@ async fn the_peer_port_checks_ca_crl_name_and_address_in_every_state() {
         let untrusted = member_ca().client_with_root(&ca.path("ca.pem"), Some("member"));
         assert_eq!(peer_status(&spec, untrusted).await, None, "waiting: {is_waiting}");
         let response = accepted().await.unwrap();
-        assert_eq!(response.contains(api::internal::STATE_HEADER), is_waiting, "{response}");
+        assert_eq!(response.contains(api::STATE_HEADER), is_waiting, "{response}");
     }
 }
 

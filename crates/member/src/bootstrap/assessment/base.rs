@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use backend::Options;
-use backend::internal::{confirms, excess_revisions, lacks_revisions, last_consistent_index, previous_commit};
+use backend::checksums::testimony::{confirms, excess_revisions, lacks_revisions, last_consistent_index};
+use backend::{Options, previous_commit};
 use world::DynDisk;
 
 use super::log::EntryId;

@@ -7,7 +7,7 @@ use api::pb::raftpb::{ConfChange, Entry, EntryType};
 use api::{ClusterId, MemberId};
 use prost::Message;
 use wal::WalError;
-use wal::internal::{Found, salvage};
+use wal::salvage::{Found, salvage};
 use world::DynDisk;
 
 use crate::bootstrap::restore::FIRST_TERM;

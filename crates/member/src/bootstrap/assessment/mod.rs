@@ -111,7 +111,7 @@ fn members_in_snap_file(disk: &DynDisk, config: &Config) -> Option<(u64, State)>
 
 /// The highest index that the database has had, according to the files beside it.
 fn applied_by_side_files(disk: &DynDisk, config: &Config) -> Result<u64, OpenError> {
-    let checksums = backend::internal::last_consistent_index(disk, &config.member_dir().join("checksums"));
+    let checksums = backend::checksums::testimony::last_consistent_index(disk, &config.member_dir().join("checksums"));
     Ok(start::applied_by_snap_file(disk, config)?.max(checksums.unwrap_or(0)))
 }
 

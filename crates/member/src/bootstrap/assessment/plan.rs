@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use api::pb::raftpb::Entry;
-use wal::internal::{Found, salvage};
-use world::internal::is_io_error;
+use wal::salvage::{Found, salvage};
+use world::disk::is_io_error;
 use world::{DiskFile, DynDisk, OpenMode};
 
 use super::base::{is_confirmed, read_only, revision_offset};

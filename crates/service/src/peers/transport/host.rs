@@ -17,7 +17,7 @@ use peer::{BoxFuture, Host, ImageReader, PeerUrl, RECEIVE_QUEUE, Refusal, Stream
 use telemetry::log;
 use tokio::sync::{Notify, mpsc};
 use world::DynDisk;
-use world::internal::KillTimer;
+use world::os::kill_timer::KillTimer;
 
 use crate::node::Node;
 use crate::peers::first_contact::Gate;

@@ -58,7 +58,7 @@ impl PeerTransport {
         let runtime = thread_runtime.handle().clone();
         let (_stop, stopped) = oneshot::channel::<()>();
         ::host::threads::spawn("peers", move || {
-            world::internal::cold::mark_event_loop();
+            world::cold::mark_event_loop();
             drop(thread_runtime.block_on(stopped));
         })?;
         let node = host.node.clone();

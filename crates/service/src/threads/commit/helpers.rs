@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backend::internal::ReclaimReads;
+use backend::ReclaimReads;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use member::internal::budget::{MIN_CHARGE, Urgency};
+use member::maintenance::budget::{MIN_CHARGE, Urgency};
 
 use crate::node::Node;
 use crate::queues::spawn;

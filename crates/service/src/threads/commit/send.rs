@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use api::MemberId;
 use api::pb::raftpb::Message;
-use member::internal::budget::Urgency;
-use member::internal::parts;
+use member::maintenance::budget::Urgency;
 use member::replicate::Input;
-use member::snapshot::{Outgoing, SendError};
+use member::snapshot::{Outgoing, SendError, parts};
 use telemetry::log::{self, field};
 
 use crate::node::{DatabaseCopy, Node};

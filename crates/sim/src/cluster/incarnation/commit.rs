@@ -92,7 +92,7 @@ impl Incarnation {
         message.snapshot = Some(outgoing.snapshot().clone());
         let mut bytes = vec![0; outgoing.image_size() as usize];
         if self.injected.is_none() {
-            let mut image = backend::internal::VerifiedImage::new(outgoing.view()).map_err(stop)?;
+            let mut image = backend::checksums::VerifiedImage::new(outgoing.view()).map_err(stop)?;
             message.context = loop {
                 if let Some(digest) = image.prepare(0).map_err(stop)? {
                     break Some(Outgoing::context(digest));

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use api::pb::{raftpb, walpb};
-use member::internal::segments_from;
+use member::replicate::wal_surveyor::segments_from;
 use member::replicate::{Input, LogAck, LogBatch, WalRead};
 use member::snapshot::Incoming;
 

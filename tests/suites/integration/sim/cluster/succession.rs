@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 fn run(seeds: std::ops::Range<u64>) -> BTreeSet<&'static str> {
-    let run = |seed| sim::internal::run_succession(seed).unwrap_or_else(|failure| panic!("{failure}"));
+    let run = |seed| sim::cluster::succession::run(seed).unwrap_or_else(|failure| panic!("{failure}"));
     seeds.flat_map(run).collect()
 }
 

@@ -1,17 +1,17 @@
-//! For `etcdctl` only. No release promises these items.
+//! Reads from the WAL of a stopped member which member it was, for the Helm chart's steps.
 
-use std::ops::Range;
 use std::path::Path;
 
 use api::pb::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use api::{ClusterId, MemberId};
 use prost::Message;
 
+use crate::commands::disk;
 use crate::recover::survivor;
 
 /// The IDs in the WAL of a data directory, unless that WAL is missing or unreadable.
 #[must_use]
-pub fn identity(data_dir: &Path) -> Option<(ClusterId, MemberId)> {
+pub fn data_dir_identity(data_dir: &Path) -> Option<(ClusterId, MemberId)> {
     survivor::identity(&disk(), &survivor::wal_dir(data_dir))
 }
 
@@ -35,15 +35,4 @@ pub fn ends_with_removal(data_dir: &Path, member: MemberId) -> bool {
         }
     }
     false
-}
-
-fn disk() -> world::DynDisk {
-    std::sync::Arc::new(world::os::OsDisk::default())
-}
-
-/// When the first certificate of a PEM file is valid, in Unix seconds.
-#[must_use]
-pub fn validity(pem: &[u8]) -> Option<Range<i64>> {
-    let certificate = x509::Certificate::read(&x509::pem::blocks(pem).first()?.content).ok()?;
-    Some(certificate.valid_from()..certificate.expiry())
 }

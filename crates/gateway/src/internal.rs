@@ -1,3 +1,0 @@
-//! For Quorate's other crates only. No release promises these items.
-
-pub use crate::starting::hold as hold_connection;
