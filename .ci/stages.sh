@@ -564,7 +564,7 @@ stage_arm64_tests() {
   export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64 -L /usr/aarch64-linux-gnu"
   # QEMU 7 keeps a record of every address that was ever mapped, and each simulated file reserves 2 GiB. The limit makes
   # it reuse addresses, but has room for the files of only a few tests at a time.
-  QEMU_RESERVED_VA=256G RUST_TEST_THREADS=2 "${tests[@]}" --package={raft,wal,bolt,backend,mvcc,member}
+  QEMU_RESERVED_VA=256G RUST_TEST_THREADS=2 "${tests[@]}" --package={raft,wal,bolt,backend,mvcc,member,lifecycle}
   # Under that limit, QEMU would report a wrong address with SIGBUS. The skipped test reserves terabytes.
   "${tests[@]}" --package=world -- --skip address_space_
 }

@@ -10,6 +10,7 @@ pub mod ids;
 pub mod limits;
 pub mod methods;
 pub mod nested;
+pub mod quotas;
 pub mod raft_logger;
 pub mod release;
 pub mod wire;

@@ -87,7 +87,7 @@ impl Policy {
     /// that a filter on keys could select.
     pub(crate) fn selects_revoked(&self, keys: &[Bytes], is_expiry: bool) -> bool {
         let is_unfiltered = self.prefixes.is_empty() && self.excluded_prefixes.is_empty();
-        let is_quota_change = keys.iter().any(|key| key == quotas::KEY);
+        let is_quota_change = keys.iter().any(|key| key == api::quotas::KEY);
         let is_selected = match keys {
             [] => !is_expiry || is_unfiltered,
             _ => keys.iter().any(|key| self.selects_range(KeyRange::of(key, &[]))),

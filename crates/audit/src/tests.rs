@@ -180,7 +180,9 @@ fn expiry_of_the_quota_keys_lease_passes_every_filter() {
         level: Level::Admin,
         ..policy(&["/a/"], &[])
     };
-    assert!(policy.selects_revoked(&[quotas::KEY.into()], true) && !policy.selects_revoked(&["/a/1".into()], true));
+    assert!(
+        policy.selects_revoked(&[api::quotas::KEY.into()], true) && !policy.selects_revoked(&["/a/1".into()], true)
+    );
 }
 
 #[test]

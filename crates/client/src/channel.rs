@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::{Code, Error, Status};
 use bytes::Bytes;
+use dial::{ConnectionInfo, Connector, Endpoint, PlainConnector};
 use http2::{Encoded, Metadata};
 use parking_lot::Mutex;
 use prost::Message;
@@ -14,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::connection::{ConnectionManager, Link};
 use crate::failover::MAX_MOVES;
+use crate::path;
 use crate::stream::{Receiver, Sender, stream};
-use crate::{ConnectionInfo, Connector, Endpoint, PlainConnector, path};
 
 /// The value of the `client-api-version` metadata.
 const API_VERSION: &str = "3.7";

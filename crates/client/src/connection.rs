@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{Code, Status};
+use dial::{Connector, Endpoint};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{Connector, Endpoint, Options};
+use crate::Options;
 use dialer::Dialer;
 pub(crate) use link::{Carrier, Link, Probe};
 use monitor::Tolerance;

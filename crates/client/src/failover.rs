@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::{Code, Error, Status};
 use bytes::Bytes;
+use dial::Endpoint;
 use http2::Encoded;
 use http2::client::CallError;
 use prost::Message;
@@ -13,7 +14,8 @@ use tokio::time::Instant;
 
 use crate::channel::is_stale_token;
 use crate::connection::{Failover, Link};
-use crate::{Client, Endpoint, Receiver, Sender, path};
+use crate::path;
+use crate::{Client, Receiver, Sender};
 
 /// How often a read in flight starts again at another member. A very large one can itself make a member seem silent.
 pub(crate) const MAX_MOVES: u32 = 2;

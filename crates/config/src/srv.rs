@@ -6,8 +6,8 @@
 use super::Config;
 use super::cluster::InitialCluster;
 use super::describe::url_strings;
-use client::srv::{self, Record, Resolver};
 use compat::url::Url;
+use dial::srv::{self, Record, Resolver};
 use std::net::SocketAddr;
 use telemetry::log::{self, error_field, field};
 

@@ -6,8 +6,8 @@
 use super::cluster::{self, InitialCluster};
 use super::listeners::{self, Tls};
 use super::{Config, Exit, Retention, srv};
-use client::srv::Resolver;
 use compat::{errno, initial_cluster, url};
+use dial::srv::Resolver;
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};

@@ -15,7 +15,7 @@ mod commands;
 mod concurrency;
 mod crypto;
 mod diagnose;
-mod dial;
+mod dialler;
 mod endpoint;
 mod exit;
 mod import;

@@ -2,9 +2,10 @@
 
 use std::time::SystemTime;
 
+use client::FailedAttempt;
 use client::connection::Failover;
-use client::{ConnectionInfo, FailedAttempt};
 use compat::zap::{self, Entry, Field, Level, field};
+use dial::ConnectionInfo;
 
 pub fn log(level: Level, logger: &str, line: u32, message: &str, fields: &[Field<'_>]) {
     let entry = Entry {

@@ -7,6 +7,7 @@ use api::pb::etcdserverpb as pb;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request as Op;
 use api::pb::quorate::{PrefixQuota, QuotasRequest};
+use api::quotas::{KEY, Limits, Settings};
 use api::{Code, Error, Status};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +15,6 @@ use client::Client;
 use compat::strconv::{escape, printable, quote};
 use compat::{fields, gojson, sizes, table};
 use futures_util::future::join_all;
-use quotas::{KEY, Limits, Settings};
 
 use crate::diagnose::Members;
 use crate::exit::{ERROR, Exit};

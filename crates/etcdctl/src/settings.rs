@@ -4,17 +4,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::{Error, Status};
-use client::tls::{ClientConfig, FileError, Files};
-use client::{Client, Endpoint, Observer, Options, TlsConnector, srv};
+use client::{Client, Observer, Options};
 use compat::cobra::{Kind, Values};
 use compat::strconv::quote;
 use compat::zap::{Level, field};
 use compat::{errno, table};
+use dial::tls::{ClientConfig, FileError, Files};
+use dial::{Endpoint, TlsConnector, srv};
 
-use crate::dial::Dialler;
+use crate::dialler::Dialler;
 use crate::exit::{CONNECTION, ERROR, Exit, error_text};
 use crate::print::{Format, Printer};
-use crate::{Context, dial, lines, print, terminal};
+use crate::{Context, dialler, lines, print, terminal};
 
 /// The kernel accepts connections for a frozen member. Behind a load balancer, only a new one can reach another member.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,7 +178,7 @@ impl Settings {
     }
 
     pub fn endpoint(&self, text: &str) -> Endpoint {
-        dial::endpoint(text, self.uses_tls())
+        dialler::endpoint(text, self.uses_tls())
     }
 
     /// A connector with the ALPN `protocol`: `h2` for gRPC, or `http/1.1` for the HTTP endpoints.
@@ -212,7 +213,7 @@ impl Settings {
                 };
                 let name = match server_name.as_str() {
                     "" => None,
-                    name => Some(client::tls::name(name).map_err(Exit::arguments)?),
+                    name => Some(dial::tls::name(name).map_err(Exit::arguments)?),
                 };
                 Some(TlsConnector::with_alpn(protocol, config, name))
             }

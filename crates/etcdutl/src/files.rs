@@ -66,7 +66,7 @@ pub fn check_unlocked(disk: &DynDisk, path: &Path) -> Result<(), Failure> {
 
 /// Fails if a data directory's database is known to be damaged. A tool's output has no checksums, and would hide that.
 pub fn check_undamaged(disk: &DynDisk, data_dir: &Path) -> Result<(), Failure> {
-    let Some(damage) = member::bootstrap::repair::known_damage(disk, data_dir) else {
+    let Some(damage) = lifecycle::bootstrap::repair::known_damage(disk, data_dir) else {
         return Ok(());
     };
     Err(Failure::new(format!("{} is damaged: {damage}", database_of(data_dir).display())).advise(ACCEPT_DAMAGE))

@@ -184,5 +184,5 @@ pub fn printable(key: &[u8]) -> String {
 
 /// Quotes a word, if necessary, for a command that an operator pastes into a shell.
 pub fn shell_word(word: impl std::fmt::Display) -> String {
-    member::bootstrap::assessment::shell_word(word)
+    lifecycle::bootstrap::assessment::shell_word(word)
 }

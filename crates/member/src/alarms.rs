@@ -57,7 +57,7 @@ impl Alarms {
     }
 
     /// Activates an alarm. Returns false if it was already active.
-    pub(crate) fn raise(&self, member: u64, kind: i32) -> bool {
+    pub fn raise(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Err(position) = list.binary_search(&(kind, member)) else {
             return false;
@@ -68,7 +68,7 @@ impl Alarms {
     }
 
     /// Deactivates an alarm. Returns false if it was not active.
-    pub(crate) fn clear(&self, member: u64, kind: i32) -> bool {
+    pub fn clear(&self, member: u64, kind: i32) -> bool {
         let mut list = self.inner.list.write();
         let Ok(position) = list.binary_search(&(kind, member)) else {
             return false;
@@ -79,7 +79,7 @@ impl Alarms {
     }
 
     /// Replaces all alarms with those loaded from a database.
-    pub(crate) fn replace(&self, alarms: &[AlarmMember]) {
+    pub fn replace(&self, alarms: &[AlarmMember]) {
         let mut all: Vec<(i32, u64)> = alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect();
         all.sort_unstable();
         all.dedup();

@@ -135,7 +135,7 @@ impl Duties {
     }
 
     /// Whether expired leases wait only for the next [`Duties::step`]. Ask after each applied batch.
-    pub(crate) fn can_revoke_more(&self, now: Duration) -> bool {
+    pub fn can_revoke_more(&self, now: Duration) -> bool {
         !self.expired.is_empty() && self.revoking.is_none_or(|lease| self.lessor.expired_keys(lease, now).is_none())
     }
 

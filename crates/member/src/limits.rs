@@ -38,7 +38,7 @@ pub const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 /// the Raft log has grown by less than the snapshot's size.
 pub const MAX_SKIPPED_PURGES: u32 = 20;
 /// No purge is skipped unless a quarter of the WAL's file system is free, within these bounds.
-pub(crate) const WAL_RESERVE_BYTES: (u64, u64) = (256 << 20, 2 << 30);
+pub const WAL_RESERVE_BYTES: (u64, u64) = (256 << 20, 2 << 30);
 /// Entries before a disk snapshot that a lagging follower can still be sent (`--snapshot-catchup-entries`).
 pub const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Applied entries between two disk snapshots (`--snapshot-count`).
@@ -66,7 +66,7 @@ pub const LEASE_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of revocations per scan.
 pub const LEASE_SCAN_LIMIT: usize = 500;
 /// A batch of expired leases ends with the one that brings its keys to this number. Deleting them takes up to 0.1 s.
-pub(crate) const REVOKED_KEYS_PER_BATCH: usize = 8_000;
+pub const REVOKED_KEYS_PER_BATCH: usize = 8_000;
 /// The interval between checkpoints of a long lease.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// The maximum number of leases in one checkpoint proposal.

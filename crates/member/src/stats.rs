@@ -38,11 +38,11 @@ pub struct Progress {
     current_at: Mutex<Option<Duration>>,
     scheduling_delay_us: AtomicU64,
     is_wal_disk_short: AtomicBool,
-    pub(crate) wal_extent: Mutex<WalExtent>,
+    pub wal_extent: Mutex<WalExtent>,
     holds_snapshots: AtomicBool,
     wanted_snapshot: AtomicU64,
     /// The number of unapplied grants and revocations of each lease.
-    pub(crate) lease_changes: Mutex<BTreeMap<i64, usize>>,
+    pub lease_changes: Mutex<BTreeMap<i64, usize>>,
 }
 
 macro_rules! numbers {
@@ -52,7 +52,7 @@ macro_rules! numbers {
             pub fn $get(&self) -> u64 {
                 self.$field.load(Ordering::Acquire)
             }
-            pub(crate) fn $set(&self, value: u64) {
+            pub fn $set(&self, value: u64) {
                 self.$field.store(value, Ordering::Release);
             })*
         }
@@ -76,7 +76,7 @@ impl Progress {
         self.holds_snapshots.store(holds, Ordering::SeqCst);
     }
 
-    pub(crate) fn holds_snapshots(&self) -> bool {
+    pub fn holds_snapshots(&self) -> bool {
         self.holds_snapshots.load(Ordering::SeqCst)
     }
 
@@ -85,7 +85,7 @@ impl Progress {
         self.wanted_snapshot.store(index, Ordering::Release);
     }
 
-    pub(crate) fn wanted_snapshot(&self) -> u64 {
+    pub fn wanted_snapshot(&self) -> u64 {
         self.wanted_snapshot.load(Ordering::Acquire)
     }
 }
@@ -176,11 +176,11 @@ impl Progress {
         *self.longest_wait.lock()
     }
 
-    pub(crate) fn set_longest_wait(&self, wait: Duration) {
+    pub fn set_longest_wait(&self, wait: Duration) {
         *self.longest_wait.lock() = wait;
     }
 
-    pub(crate) fn set_fitness(&self, verdict: Verdict, outlook: Outlook) {
+    pub fn set_fitness(&self, verdict: Verdict, outlook: Outlook) {
         *self.fitness.lock() = (verdict, outlook);
     }
 
@@ -190,7 +190,7 @@ impl Progress {
         *self.current_at.lock()
     }
 
-    pub(crate) fn set_current_at(&self, at: Duration) {
+    pub fn set_current_at(&self, at: Duration) {
         *self.current_at.lock() = Some(at);
     }
 
@@ -200,7 +200,7 @@ impl Progress {
         self.scheduling_delay_us.store(micros, Ordering::Relaxed);
     }
 
-    pub(crate) fn scheduling_delay(&self) -> Duration {
+    pub fn scheduling_delay(&self) -> Duration {
         Duration::from_micros(self.scheduling_delay_us.load(Ordering::Relaxed))
     }
 
@@ -211,41 +211,41 @@ impl Progress {
             .store(available < (total / 4).clamp(least, most), Ordering::Relaxed);
     }
 
-    pub(crate) fn is_wal_disk_short(&self) -> bool {
+    pub fn is_wal_disk_short(&self) -> bool {
         self.is_wal_disk_short.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_failing_over(&self, failing_over: bool) {
+    pub fn set_failing_over(&self, failing_over: bool) {
         self.failing_over.store(failing_over, Ordering::Release);
     }
 
     /// Whether any write that was in flight at this time or later cannot be retried.
-    pub(crate) fn has_untracked_write_since(&self, time: Duration) -> bool {
+    pub fn has_untracked_write_since(&self, time: Duration) -> bool {
         u128::from(self.untracked_write_at.load(Ordering::Acquire)) >= time.as_micros()
     }
 
-    pub(crate) fn note_untracked_write(&self, now: Duration) {
+    pub fn note_untracked_write(&self, now: Duration) {
         let micros = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
         self.untracked_write_at.fetch_max(micros, Ordering::Release);
     }
 
-    pub(crate) fn saw_leader(&self, now: Duration) {
+    pub fn saw_leader(&self, now: Duration) {
         *self.leader_seen_at.lock() = Some(now);
         self.set_leader_changes(self.leader_changes() + 1);
     }
 
-    pub(crate) fn set_term(&self, term: Term) {
+    pub fn set_term(&self, term: Term) {
         self.term.store(term.0, Ordering::Release);
     }
-    pub(crate) fn set_committed(&self, index: RaftIndex) {
+    pub fn set_committed(&self, index: RaftIndex) {
         self.committed.store(index.0, Ordering::Release);
     }
-    pub(crate) fn set_applied(&self, index: RaftIndex, term: Term, revision: i64, consistent_index: RaftIndex) {
+    pub fn set_applied(&self, index: RaftIndex, term: Term, revision: i64, consistent_index: RaftIndex) {
         *self.position.lock() = ((index, term, revision), consistent_index.max(index));
         self.applied_term.store(term.0, Ordering::Release);
         self.applied.store(index.0, Ordering::Release);
     }
-    pub(crate) fn set_reads_are_local(&self, local: bool) {
+    pub fn set_reads_are_local(&self, local: bool) {
         self.reads_are_local.store(local, Ordering::Release);
     }
 }

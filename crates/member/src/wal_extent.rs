@@ -4,14 +4,14 @@ use wal::SegmentName;
 
 /// The sizes from which a leader chooses between entries and a snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WalExtent {
+pub struct WalExtent {
     /// Oldest first, each with its length in bytes.
     pub segments: Vec<(SegmentName, u64)>,
     pub database_bytes: u64,
 }
 
 /// Bounds on the bytes of the WAL from some entry on.
-pub(crate) struct Gap {
+pub struct Gap {
     pub at_least: u64,
     pub at_most: u64,
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::http1::Pool;
 use compat::url::Url;
+use dial::http1::Pool;
 use http::header::{self, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -18,7 +18,7 @@ use http2::Body;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
-use super::dial::Dialler;
+use super::dialler::Dialler;
 
 /// Generous, because a response can list all keys of a lease.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;

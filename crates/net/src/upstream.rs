@@ -4,7 +4,8 @@
 
 use std::io;
 
-use client::{Client, Connector, Endpoint, Io, Options, TlsConnector};
+use client::{Client, Options};
+use dial::{Connector, Endpoint, Io, TlsConnector};
 use http2::BoxFuture;
 use rustls::pki_types::ServerName;
 
@@ -50,7 +51,7 @@ pub enum UpstreamError {
     #[error("etcdclient: no available endpoints")]
     NoEndpoints,
     #[error("{0}")]
-    Endpoint(#[from] client::EndpointError),
+    Endpoint(#[from] dial::EndpointError),
     #[error("{0}")]
     Tls(#[from] TlsError),
 }

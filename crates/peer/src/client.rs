@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use client::http1::Pool;
-pub(crate) use client::http1::SendError as Unanswered;
+use dial::http1::Pool;
+pub(crate) use dial::http1::SendError as Unanswered;
 use http::response::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper::body::Incoming;

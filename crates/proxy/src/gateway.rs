@@ -119,7 +119,7 @@ async fn check_addresses(listen: &str, members: &[Member]) -> Result<(), String>
 }
 
 async fn resolve_ips(host: &str) -> io::Result<Vec<IpAddr>> {
-    Ok(client::resolve(host, 0).await?.iter().map(SocketAddr::ip).collect())
+    Ok(dial::resolve(host, 0).await?.iter().map(SocketAddr::ip).collect())
 }
 
 struct Member {
@@ -156,7 +156,7 @@ impl Member {
     }
 
     async fn dial(&self) -> io::Result<TcpStream> {
-        let dialling = client::dial(&self.host, self.port);
+        let dialling = dial::dial(&self.host, self.port);
         let stream = tokio::time::timeout(DIAL_TIMEOUT, dialling).await;
         stream.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }

@@ -11,7 +11,7 @@ use config::{Exit, check_tls_versions, tls_version};
 use gateway::ListenerKind;
 use gateway::workers::{ListenerConfig, Workers};
 use net::accept::{Admission, ConnectionLimiter, Listener};
-use net::dial::Dialler;
+use net::dialler::Dialler;
 use net::fetch::Client as Fetcher;
 use net::tls::{self, ServerTls, TlsSettings, Trust};
 use net::upstream;

@@ -18,8 +18,8 @@ mod watch;
 
 use std::time::Duration;
 
-use client::srv::{self, Found, Resolver};
 use compat::cobra::Values;
+use dial::srv::{self, Found, Resolver};
 use net::tls::{ClientTls, TlsSettings, Trust};
 use telemetry::log::{self, error_field, field};
 
@@ -65,8 +65,7 @@ async fn discover(values: &Values, ca_file: &str) -> Result<Vec<Found>, String> 
         let reason = if !endpoint.url.starts_with("https://") {
             "is insecure".to_owned()
         } else {
-            match tokio::time::timeout(DIAL_TIMEOUT, client::dial(&endpoint.record.host(), endpoint.record.port)).await
-            {
+            match tokio::time::timeout(DIAL_TIMEOUT, dial::dial(&endpoint.record.host(), endpoint.record.port)).await {
                 Ok(Ok(_)) => {
                     validated.push(endpoint);
                     continue;

@@ -85,7 +85,7 @@ impl Namespace {
         use request_op::Request;
         let (key, range_end) = match prefix_operation {
             Request::RequestRange(request) => (&mut request.key, Some(&mut request.range_end)),
-            Request::RequestPut(request) if request.key == quotas::KEY => return Err(NamespaceError::Quotas),
+            Request::RequestPut(request) if request.key == api::quotas::KEY => return Err(NamespaceError::Quotas),
             Request::RequestPut(request) => (&mut request.key, None),
             Request::RequestDeleteRange(request) => (&mut request.key, Some(&mut request.range_end)),
             Request::RequestTxn(txn) => return txn.enter_mut(|txn| self.prefix_txn(txn)),
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn quotas_cannot_be_set_under_a_prefix() {
         let put = PutRequest {
-            key: quotas::KEY.into(),
+            key: api::quotas::KEY.into(),
             ..PutRequest::default()
         };
         let result = Namespace::new("a/")

@@ -3,14 +3,14 @@
 mod run;
 
 use backend::BackendError;
-use member::bootstrap::OpenError;
+use lifecycle::bootstrap::OpenError;
 use telemetry::log;
 
 /// Runs the server and returns its exit status. `arguments` begins with the program's name.
 pub fn main(arguments: &[String], environment: &[(String, String)]) -> u8 {
     host::signals::end_process_one_on_signals();
     abort_on_panic();
-    client::net::set_notice_handler(|notice| log::warn(notice, &[]));
+    dial::net::set_notice_handler(|notice| log::warn(notice, &[]));
     let status = run_configured(arguments, environment);
     log::flush();
     status

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::startup::Prepared;
-use member::bootstrap::OpenError;
+use lifecycle::bootstrap::OpenError;
 use quorate::Server;
 use telemetry::log::{self, error_field, field};
 use tokio::signal::unix::{SignalKind, signal};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bolt::{Bucket, Db, Options, PageError};
-use member::bootstrap::Config;
+use lifecycle::bootstrap::Config;
 use world::sim::SimDisk;
 use world::{Disk, DynDisk};
 

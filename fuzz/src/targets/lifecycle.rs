@@ -8,15 +8,15 @@ use std::time::Duration;
 use api::pb::raftpb;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
-use member::bootstrap::repair::Identity;
-use member::bootstrap::{self, Config, ExistingCluster, derive_ids};
-use member::cluster::Member;
-use member::join::{Admissions, Admit};
-use member::lifecycle::{
+use lifecycle::bootstrap::repair::Identity;
+use lifecycle::bootstrap::{self, Config, ExistingCluster, derive_ids};
+use lifecycle::join::{Admissions, Admit};
+use lifecycle::machine::{
     Action, Damage, Entry, Event, Lifecycle, Local, Observation, Offer, Part, Response, Settings, Status, Survey, Task,
     token_hash,
 };
-use member::repair::{Evidence, Quarantine};
+use lifecycle::repair::{Evidence, Quarantine};
+use member::cluster::Member;
 use prost::Message;
 use service::peer_client::healing::JoinRequest;
 use world::sim::SimDisk;

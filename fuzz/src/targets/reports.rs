@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use api::MemberId;
+use lifecycle::bootstrap::{self, Opened};
 use member::apply::ApplyOutcome;
-use member::bootstrap::{self, Opened};
 use member::fitness::{Delays, Report, Settings};
 use member::replicate::{Effect, Effects, Input, Replicator};
 use prost::Message;

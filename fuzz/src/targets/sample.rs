@@ -1,7 +1,7 @@
 //! A member that has done some work. The targets take their seeds from what it has written.
 
 use api::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest};
-use member::bootstrap::Config;
+use lifecycle::bootstrap::Config;
 use member::propose::Body;
 use world::sim::SimDisk;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcdutl::restore::{Restore, Until, restore};
 use etcdutl::{hashkv, log, status};
-use member::bootstrap::{self, Config};
+use lifecycle::bootstrap::{self, Config};
 use sha2::{Digest, Sha256};
 use world::sim::SimDisk;
 

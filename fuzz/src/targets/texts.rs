@@ -1,9 +1,9 @@
 //! Fuzzes the small parsers: flags and their values, configuration files, JWTs, DNS responses and quota settings.
 
-use client::srv;
 use compat::duration::GoDuration;
 use compat::{goflag, pflag, strconv, url};
 use config::{Config, flags};
+use dial::srv;
 use member::auth::AuthInfo;
 use service::auth::jwt::Jwt;
 
@@ -228,7 +228,7 @@ pub fn dns() -> Iteration {
         if let Ok(response) = srv::parse_response(&message, 7, NAME) {
             for record in response.records {
                 let url = format!("http://{}:{}", record.target, record.port);
-                assert!(url.parse::<client::Endpoint>().is_ok(), "{url}");
+                assert!(url.parse::<dial::Endpoint>().is_ok(), "{url}");
             }
         }
     })
@@ -238,8 +238,8 @@ pub fn quotas() -> Iteration {
     let seeds = [br#"{"version":1,"quotas":[{"prefix":"/a/","bytes":10,"keys":5},{"prefixBase64":"/w==","keys":1,"warn":true}]}"#.to_vec()];
     Box::new(move |rng| {
         let value = rng.mutated(&seeds, &[b"0", b"-", b"null", b"\\ud800", b"\\n", b"18446744073709551615", b"[["]);
-        if let Ok(settings) = quotas::Settings::parse(&value) {
-            assert_eq!(quotas::Settings::parse(&settings.encode()), Ok(settings));
+        if let Ok(settings) = api::quotas::Settings::parse(&value) {
+            assert_eq!(api::quotas::Settings::parse(&settings.encode()), Ok(settings));
         }
     })
 }

@@ -1,5 +1,5 @@
 //! Architecture rules: the allowed dependencies in ARCHITECTURE.md, no OS access in core crates, and no module cycle in
-//! `member` or `service`.
+//! `member`, `lifecycle` or `service`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,7 @@ fn without_unit_tests(text: &str) -> &str {
 /// runtimes.
 #[test]
 fn core_crates_use_no_os_apis() {
-    const CORE: [&str; 6] = ["raft", "wal", "bolt", "backend", "mvcc", "member"];
+    const CORE: [&str; 7] = ["raft", "wal", "bolt", "backend", "mvcc", "member", "lifecycle"];
     const FORBIDDEN: [&str; 9] = [
         "std::fs",
         "std::net",
@@ -134,7 +134,12 @@ fn core_crates_use_no_os_apis() {
 
 #[test]
 fn the_modules_of_member_have_no_cycle() {
-    assert_no_module_cycle("member", "lifecycle", "bootstrap");
+    assert_no_module_cycle("member", "apply", "lessor");
+}
+
+#[test]
+fn the_modules_of_lifecycle_have_no_cycle() {
+    assert_no_module_cycle("lifecycle", "machine", "bootstrap");
 }
 
 #[test]

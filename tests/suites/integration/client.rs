@@ -10,7 +10,8 @@ use std::time::Duration;
 use api::pb::etcdserverpb::*;
 use api::{Code, Error, Status};
 use bytes::Bytes;
-use client::{Client, Connector, Endpoint, Io, Options};
+use client::{Client, Options};
+use dial::{Connector, Endpoint, Io};
 use http2::{
     Body, BoxFuture, Config, Connection, Context, Encoded, HttpHandler, MessageReceiver, MessageSender, MethodId,
     Reply, Route, Service,

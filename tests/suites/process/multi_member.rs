@@ -248,7 +248,7 @@ async fn no_write_fails_when_a_member_leaves() {
         };
         let remaining = others(departing).next().expect("another member");
         let endpoint = |index: usize| format!("127.0.0.1:{}", cluster.specs[index].client_port).parse().unwrap();
-        let endpoints: Vec<client::Endpoint> = [departing].into_iter().chain(others(departing)).map(endpoint).collect();
+        let endpoints: Vec<dial::Endpoint> = [departing].into_iter().chain(others(departing)).map(endpoint).collect();
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {

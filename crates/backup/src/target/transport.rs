@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::http1::{ForwardProxy, Pool};
-use client::{Connector, Endpoint, TlsConnector};
+use dial::http1::{ForwardProxy, Pool};
+use dial::{Connector, Endpoint, TlsConnector};
 use futures_util::stream;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body::Frame;
@@ -70,7 +70,7 @@ fn failed(kind: HttpErrorKind, text: impl ToString) -> HttpError {
 impl Transport {
     /// `ca_bundle` is a file of CAs, or empty for the system's.
     pub fn new(ca_bundle: String, metadata_refusal: Option<String>) -> Result<Transport, String> {
-        let files = client::tls::Files {
+        let files = dial::tls::Files {
             authorities: ca_bundle,
             ..Default::default()
         };
@@ -89,7 +89,7 @@ impl Transport {
         let mut routes = self.routes.lock().expect("the lock is not poisoned: a panic aborts the process");
         let route = routes.entry((is_tls, host.clone(), port)).or_insert_with(|| {
             if is_tls {
-                let (tls, target) = (self.tls.clone(), client::Target::Tcp { host, port });
+                let (tls, target) = (self.tls.clone(), dial::Target::Tcp { host, port });
                 let endpoint = Endpoint { target, is_tls };
                 return Arc::new((Pool::new(MAX_IDLE_CONNECTIONS, move || tls.connect(&endpoint)), None));
             }
@@ -98,7 +98,7 @@ impl Transport {
             let proxy = ForwardProxy::for_server(&host, port, MAX_IDLE_CONNECTIONS).filter(|_| !is_local);
             let dial = move || {
                 let host = host.clone();
-                async move { client::dial(&host, port).await }
+                async move { dial::dial(&host, port).await }
             };
             Arc::new((Pool::new(MAX_IDLE_CONNECTIONS, dial), proxy))
         });

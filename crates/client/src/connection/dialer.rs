@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::{Code, Status};
+use dial::{Connector, Endpoint};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{Link, Probe};
+use crate::Options;
 use crate::channel::status;
-use crate::{Connector, Endpoint, Options};
 
 const USER_AGENT: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));
 /// The minimum keepalive interval, as in grpc-go: servers disconnect clients that ping too often. If a server does so

@@ -8,6 +8,7 @@ use api::pb::etcdserverpb::RangeRequest;
 use api::pb::health::HealthCheckResponse;
 use api::pb::health::health_check_response::ServingStatus;
 use api::{Code, Error, Status};
+use dial::{ConnectionInfo, Endpoint};
 use http2::Encoded;
 use prost::Message;
 use tokio::sync::{Notify, watch};
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::dialer::Dialer;
 use crate::channel::{metadata, status};
-use crate::{ConnectionInfo, Endpoint, path};
+use crate::path;
 
 /// A call that takes this long makes the monitor check for a quorum.
 const OVERDUE: Duration = Duration::from_millis(500);

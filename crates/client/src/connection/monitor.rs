@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dial::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::dialer::{DIAL_STAGGER, Dialer};
 use super::link::{Link, Probe, Traffic};
-use crate::Endpoint;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause between two probes.

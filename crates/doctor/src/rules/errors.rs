@@ -231,7 +231,7 @@ pub(super) fn recurs(failure: &Failure, pause_ms: u64) -> bool {
 fn concerns_clients(failure: &Failure) -> bool {
     match &*failure.method {
         // The doctor reads these keys, and a redacted report has none.
-        "Range" => !["", "compact_rev_key", quotas::KEY].contains(&&*failure.key),
+        "Range" => !["", "compact_rev_key", api::quotas::KEY].contains(&&*failure.key),
         "Compact" => failure.error.contains("permission") || failure.error.contains("user name"),
         "RangeStream" | "Put" | "DeleteRange" | "Txn" | "Watch" | "LeaseGrant" | "LeaseKeepAlive" => true,
         // The doctor tries to log in at every endpoint.

@@ -1,8 +1,8 @@
 //! Prefix quotas, as the members' metrics show them.
 
+use api::quotas::KEY;
 use compat::sizes;
 use compat::strconv::parse_escaped;
-use quotas::KEY;
 
 use super::{Findings, finding, warning};
 use crate::cluster::{Cluster, Member};

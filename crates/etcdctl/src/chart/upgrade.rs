@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use api::Error;
 use api::pb::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
-use client::net::dns::NoSuchHost;
 use compat::errno;
+use dial::net::dns::NoSuchHost;
 use doctor::stopping::{self, Refusal};
 use futures_util::future::join_all;
 
@@ -211,8 +211,8 @@ fn plan(running: &Release, target: &Release) -> Result<Steps, String> {
 /// has yet to create, and no quorum.
 async fn any_listens(endpoints: &str) -> Result<bool, Exit> {
     let listens = async |url: &str| {
-        let endpoint = url.parse::<client::Endpoint>().map_err(|error| error.to_string())?;
-        match tokio::time::timeout(CONNECT_TIMEOUT, client::open(&endpoint.target)).await {
+        let endpoint = url.parse::<dial::Endpoint>().map_err(|error| error.to_string())?;
+        match tokio::time::timeout(CONNECT_TIMEOUT, dial::open(&endpoint.target)).await {
             Ok(Ok(_)) => Ok(true),
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Ok(false),
             Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<NoSuchHost>()) => Ok(false),

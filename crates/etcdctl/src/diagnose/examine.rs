@@ -231,7 +231,7 @@ impl Examination<'_> {
             (probe.is_kubernetes, (probe.report, probe.flags)) = tokio::join!(end, report);
             // A Quorate member reports its quotas in its metrics, which needs no read.
             if probe.report.is_none() {
-                probe.has_prefix_quotas = self.exists(quotas::KEY, &self.connection.has_prefix_quotas).await;
+                probe.has_prefix_quotas = self.exists(api::quotas::KEY, &self.connection.has_prefix_quotas).await;
             }
         } else if self.is_grpc_silent() {
             // A member without a quorum holds gRPC connections before their handshake, but not the doctor's HTTP ones.

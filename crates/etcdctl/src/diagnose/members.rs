@@ -11,13 +11,14 @@ use api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use api::pb::quorate::{MemberInfo, ReportRequest, ReportResponse};
 use api::{ClusterId, Code, Error, MemberId, STARTING_MARK, Status};
 use bytes::Bytes;
-use client::{Client, Connector as _, http1};
+use client::Client;
+use dial::{Connector as _, http1};
 use futures_util::future::{Either, join_all, select, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::{BodyExt as _, Limited};
 
 use crate::Context;
-use crate::dial::Dialler;
+use crate::dialler::Dialler;
 use crate::exit::Exit;
 use crate::settings::{Login, Settings};
 
@@ -66,7 +67,7 @@ pub struct Connection {
     pub has_prefix_quotas: Cell<Option<bool>>,
     pub is_proxy: Cell<bool>,
     pub responders: super::responders::ResponderCache,
-    endpoint: client::Endpoint,
+    endpoint: dial::Endpoint,
     dialler: Dialler,
     http: http1::Pool<String>,
     timeout: Duration,
@@ -159,7 +160,7 @@ impl Connection {
 
     /// The kernel accepts connections for a process that does not run, but not for a host that is off.
     pub async fn accepts_connections(&self) -> Option<bool> {
-        match tokio::time::timeout(self.timeout / 2, client::open(&self.endpoint.target)).await {
+        match tokio::time::timeout(self.timeout / 2, dial::open(&self.endpoint.target)).await {
             Ok(Ok(_)) => Some(true),
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => None,
             _ => Some(false),
@@ -179,7 +180,7 @@ impl Members {
     pub fn new(context: &Context, settings: Settings) -> Result<Members, Exit> {
         settings.client(&settings.endpoints, "etcd-client")?;
         for endpoint in &settings.endpoints {
-            if let client::Target::Unusable(reason) = settings.endpoint(endpoint).target {
+            if let dial::Target::Unusable(reason) = settings.endpoint(endpoint).target {
                 return Err(Exit::arguments(format!("invalid endpoint: {reason}")));
             }
         }
@@ -215,7 +216,7 @@ impl Members {
     }
 
     /// `None` if no endpoint uses TLS and no TLS flag is set.
-    pub fn tls_config(&self) -> Option<&client::tls::ClientConfig> {
+    pub fn tls_config(&self) -> Option<&dial::tls::ClientConfig> {
         self.settings.security.config.get()
     }
 
@@ -236,12 +237,12 @@ impl Members {
         }
     }
 
-    fn dialler(&self, protocol: &str, endpoint: &client::Endpoint) -> Result<Dialler, String> {
+    fn dialler(&self, protocol: &str, endpoint: &dial::Endpoint) -> Result<Dialler, String> {
         let dialler = self.settings.dialler(protocol, endpoint.is_tls);
         dialler.map(Dialler::quiet).map_err(|exit| exit.message)
     }
 
-    fn new_client(&self, endpoint: &client::Endpoint) -> Result<Client, String> {
+    fn new_client(&self, endpoint: &dial::Endpoint) -> Result<Client, String> {
         let options = client::Options {
             endpoints: vec![endpoint.clone()],
             request_timeout: Some(self.timeout),
@@ -263,7 +264,7 @@ impl Members {
     fn connect(&self, url: &str) -> Result<Rc<Connection>, String> {
         let endpoint = self.settings.endpoint(url);
         let name = match &endpoint.target {
-            client::Target::Unusable(reason) => return Err(reason.clone()),
+            dial::Target::Unusable(reason) => return Err(reason.clone()),
             _ => endpoint.to_string(),
         };
         if let Some(connection) = self.connections.borrow().get(&name) {

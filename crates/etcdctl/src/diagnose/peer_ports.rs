@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::pb::quorate::MemberInfo;
-use client::Endpoint;
-use client::tls::{ClientConfig, InsecureServerVerifier};
+use dial::Endpoint;
+use dial::tls::{ClientConfig, InsecureServerVerifier};
 use doctor::evidence::{PeerAccess, PeerPort};
 use futures_util::future::join_all;
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -84,7 +84,7 @@ impl ResolvesClientCert for CertificateRequest {
 }
 
 async fn try_port(config: &ClientConfig, cluster_id: &str, port: &mut PeerPort) -> io::Result<()> {
-    let endpoint = crate::dial::endpoint(&port.url, true);
+    let endpoint = crate::dialler::endpoint(&port.url, true);
     let request = Arc::new(CertificateRequest {
         ours: config.client_auth_cert_resolver.clone(),
         presented: OnceLock::new(),
@@ -95,7 +95,7 @@ async fn try_port(config: &ClientConfig, cluster_id: &str, port: &mut PeerPort) 
     config.client_auth_cert_resolver = request.clone();
     // A resumed session asks for no certificate.
     config.resumption = Resumption::disabled();
-    let name = client::tls::name(&endpoint.server_name()).map_err(io::Error::other)?;
+    let name = dial::tls::name(&endpoint.server_name()).map_err(io::Error::other)?;
     let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
 
     let response = get_members(&endpoint, &mut tls, &request).await;
@@ -125,7 +125,7 @@ async fn get_members(
     tls: &mut ClientConnection,
     request: &CertificateRequest,
 ) -> io::Result<String> {
-    let mut socket = client::open(&endpoint.target).await?;
+    let mut socket = dial::open(&endpoint.target).await?;
     let get = format!(
         "GET /members HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
         endpoint.authority()

@@ -94,7 +94,7 @@ fn order(file: &Keys, keys: &mut Vec<KeyValue>, namespace: Option<&Namespace<'_>
     ranked.sort_by_cached_key(|(rank, kv)| {
         let is_content = !namespace.is_some_and(|namespace| namespace.is_object(&kv.key));
         // The quotas go last, because a prefix can already exceed its quota.
-        (kv.key == quotas::KEY, is_content, *rank, kv.create_revision)
+        (kv.key == api::quotas::KEY, is_content, *rank, kv.create_revision)
     });
     let is_exposed =
         |(rank, kv): &&(u32, KeyValue)| *rank > kubernetes::UNOWNED_PASSIVE && kubernetes::is_claim(&kv.key);
@@ -197,7 +197,7 @@ async fn import(mut context: Context) -> Result<(), Exit> {
 
 /// Whether a smaller write may succeed.
 fn is_size_error(error: &api::Status) -> bool {
-    error.is(Error::RequestTooLarge) || error.message.starts_with(quotas::REJECTED)
+    error.is(Error::RequestTooLarge) || error.message.starts_with(api::quotas::REJECTED)
 }
 
 fn operation(request: Request) -> RequestOp {
@@ -220,7 +220,7 @@ impl Import {
             for key in keys.iter().take(max_keys) {
                 let kv = load(file, key)?;
                 bytes += 2 * kv.key.len() + kv.value.len();
-                if (bytes > BATCH_BYTES || kv.key == quotas::KEY) && !batch.is_empty() {
+                if (bytes > BATCH_BYTES || kv.key == api::quotas::KEY) && !batch.is_empty() {
                     break;
                 }
                 batch.push(kv);
@@ -240,7 +240,7 @@ impl Import {
                     max_keys = batch.len() / 2;
                 }
                 Err(error) if error.is(Error::LeaseNotFound) => self.leases.clear(),
-                Err(error) if is_contended || batch[0].key == quotas::KEY || is_size_error(&error) => {
+                Err(error) if is_contended || batch[0].key == api::quotas::KEY || is_size_error(&error) => {
                     self.refuse(&batch[0], &error);
                     keys = &keys[1..];
                     if is_ordered {
@@ -264,7 +264,7 @@ impl Import {
             printable(&kv.key),
             printable(error.message.as_bytes())
         );
-        if kv.key == quotas::KEY {
+        if kv.key == api::quotas::KEY {
             print::to_stderr(&format!("Warning: {text}\n"));
         } else {
             self.refusal.get_or_insert(text);
@@ -277,9 +277,9 @@ impl Import {
         if outcome != Outcome::Equal {
             print::out(format!("{} {key}\n", Outcome::ALL[outcome as usize].1).as_bytes());
         }
-        if outcome == Outcome::Differs && kv.key == quotas::KEY {
+        if outcome == Outcome::Differs && kv.key == api::quotas::KEY {
             print::to_stderr("Warning: the cluster has quotas of its own, so those of the snapshot are not imported\n");
-        } else if outcome == Outcome::Overwrite && kv.key == quotas::KEY {
+        } else if outcome == Outcome::Overwrite && kv.key == api::quotas::KEY {
             print::to_stderr("Warning: --overwrite replaces the cluster's own quotas with those of the snapshot\n");
         } else if outcome == Outcome::Differs && kubernetes::is_claim(&kv.key) {
             print::to_stderr(&format!(

@@ -8,9 +8,9 @@ use api::pb::etcdserverpb::request_op::Request;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use api::pb::mvccpb::event::EventType;
 use bytes::Bytes;
-use client::tls::Files;
 use client::watch::ReadAhead;
 use client::{Client, Watch};
+use dial::tls::Files;
 
 use crate::exit::{ERROR, Exit};
 use crate::kv::prefix_end;
@@ -131,7 +131,7 @@ impl Mirror {
             }
             for kv in &page.kvs {
                 let key = self.renamed(&kv.key);
-                if key == quotas::KEY {
+                if key == api::quotas::KEY {
                     settings = Some(kv.value.clone());
                     continue;
                 }
@@ -193,7 +193,7 @@ impl Mirror {
                 revision = kv.mod_revision;
                 let key = self.renamed(&kv.key);
                 let is_delete = event.r#type == i32::from(EventType::Delete);
-                if key == quotas::KEY {
+                if key == api::quotas::KEY {
                     self.quota_key.copy((!is_delete).then_some(kv.value)).await;
                     continue;
                 }
@@ -245,12 +245,12 @@ impl Mirror {
                 return Ok(());
             }
             // Quotas are approximate, so the source can hold more than its own quotas admit here.
-            if !error.message.starts_with(quotas::REJECTED) {
+            if !error.message.starts_with(api::quotas::REJECTED) {
                 return Err(error.into());
             }
             let Some(settings) = self.quota_key.suspend().await else {
                 let advice = "if the destination's quotas are from an earlier run, delete that key there";
-                return Err(Exit::new(ERROR, format!("{} ({}: {advice})", error.message, quotas::KEY)));
+                return Err(Exit::new(ERROR, format!("{} ({}: {advice})", error.message, api::quotas::KEY)));
             };
             let result = self.destination.txn(&txn).await;
             self.quota_key.copy(Some(settings)).await;

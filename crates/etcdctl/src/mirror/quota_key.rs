@@ -3,10 +3,10 @@
 use api::Status;
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use api::pb::mvccpb::KeyValue;
+use api::quotas::KEY;
 use bytes::Bytes;
 use client::Client;
 use compat::strconv::printable;
-use quotas::KEY;
 
 use crate::print;
 

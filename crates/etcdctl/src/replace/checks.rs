@@ -127,10 +127,10 @@ impl Replacement {
     async fn refuses_connections(&self, member: &Member) -> bool {
         let settings = &self.session.settings;
         for url in &member.peer_ur_ls {
-            let client::Target::Tcp { host, port } = settings.endpoint(url).target else {
+            let dial::Target::Tcp { host, port } = settings.endpoint(url).target else {
                 return false;
             };
-            let dialled = tokio::time::timeout(settings.command_timeout, client::dial(&host, port)).await;
+            let dialled = tokio::time::timeout(settings.command_timeout, dial::dial(&host, port)).await;
             if !matches!(dialled, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused) {
                 return false;
             }

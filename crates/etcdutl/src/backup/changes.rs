@@ -11,7 +11,7 @@ use backend::{Bucket, RevisionKey};
 use compat::table::{self, Style};
 use compat::zap::{Level, display, field};
 use compat::{fields, gojson};
-use member::bootstrap::offline::OfflineApplier;
+use lifecycle::bootstrap::offline::OfflineApplier;
 use mvcc::kv::Kv;
 use world::DynDisk;
 

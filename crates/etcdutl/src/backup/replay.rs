@@ -8,7 +8,7 @@ use ::backup::marks::Mark;
 use ::backup::object::{Point, SegmentObject, SnapshotObject};
 use ::backup::segment::Segment;
 use compat::zap::{Level, field};
-use member::bootstrap::offline::OfflineApplier;
+use lifecycle::bootstrap::offline::OfflineApplier;
 use world::{DynDisk, OpenMode};
 
 use super::download::{self, Unreadable};

@@ -5,7 +5,7 @@
 
 use backup::state::{Bookmark, State};
 use backup::{History, HistoryName, Target};
-use member::bootstrap::assessment::{Assessment, Plan};
+use lifecycle::bootstrap::assessment::{Assessment, Plan};
 use world::DynDisk;
 
 use super::Options;

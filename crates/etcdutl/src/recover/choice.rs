@@ -4,7 +4,7 @@
 //! voters are a quorum by themselves.
 
 use api::{ClusterId, MemberId};
-use member::bootstrap::assessment::{Assessment, Overview, Plan};
+use lifecycle::bootstrap::assessment::{Assessment, Overview, Plan};
 use member::cluster::{Member, State};
 
 pub struct Choice {

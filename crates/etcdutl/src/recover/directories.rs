@@ -1,9 +1,9 @@
 //! Divides the directories into the cluster to recover and the others, and refuses if that could hide later writes.
 
 use api::ClusterId;
-use member::bootstrap::assessment::{Assessment, Plan};
+use lifecycle::bootstrap::assessment::{Assessment, Plan};
+use lifecycle::succession::Predecessor;
 use member::cluster::State;
-use member::succession::Predecessor;
 use world::DynDisk;
 
 use super::choice::{Choice, cluster_id, latest_members};

@@ -1,7 +1,7 @@
 //! Whether data directories with one cluster ID hold one history. Members that restart on empty disks begin a second
 //! one under the same IDs, and starting them all would let the empty one win.
 
-use member::bootstrap::assessment::{Assessment, Plan, Run};
+use lifecycle::bootstrap::assessment::{Assessment, Plan, Run};
 use world::DynDisk;
 
 use super::choice::Choice;

@@ -7,10 +7,10 @@ use std::path::Path;
 use api::ClusterId;
 use backup::History;
 use backup::state::{Bookmark, State};
-use member::bootstrap::Config;
-use member::bootstrap::assessment::{Assessment, Plan, unused_path};
+use lifecycle::bootstrap::Config;
+use lifecycle::bootstrap::assessment::{Assessment, Plan, unused_path};
+use lifecycle::succession::Predecessor;
 use member::cluster::{self, Member};
-use member::succession::Predecessor;
 use world::DynDisk;
 
 use super::directories::same_cluster;

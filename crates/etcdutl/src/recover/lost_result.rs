@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use api::MemberId;
-use member::bootstrap::Config;
-use member::bootstrap::assessment::{Assessment, Plan, unused_path};
+use lifecycle::bootstrap::Config;
+use lifecycle::bootstrap::assessment::{Assessment, Plan, unused_path};
 use member::cluster::Member;
 use member::cluster::id::member_id;
 use world::DynDisk;

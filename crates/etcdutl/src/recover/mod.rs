@@ -20,9 +20,9 @@ pub(crate) mod survivor;
 use std::path::{Path, PathBuf};
 
 use api::MemberId;
-use member::bootstrap::assessment::{Assessment, Plan};
+use lifecycle::bootstrap::assessment::{Assessment, Plan};
+use lifecycle::succession::Predecessor;
 use member::cluster::{Member, State};
-use member::succession::Predecessor;
 use world::DynDisk;
 
 use self::backup_check::Verdict;

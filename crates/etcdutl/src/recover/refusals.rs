@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use member::bootstrap::Config;
-use member::bootstrap::assessment::{Assessment, Plan, accept_command};
+use lifecycle::bootstrap::Config;
+use lifecycle::bootstrap::assessment::{Assessment, Plan, accept_command};
 use world::DynDisk;
 
 use super::choice::Choice;

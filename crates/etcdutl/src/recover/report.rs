@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use backup::Moment;
-use member::bootstrap::assessment::{Assessment, Base, Overview, Plan, Source};
+use lifecycle::bootstrap::assessment::{Assessment, Base, Overview, Plan, Source};
 use member::cluster::{Member, State};
 use world::DynDisk;
 

@@ -1,7 +1,7 @@
 //! The refusal to recover while the backup has or may have later writes, with the commands that recover from it.
 
 use backup::Moment;
-use member::bootstrap::assessment::Plan;
+use lifecycle::bootstrap::assessment::Plan;
 
 use super::backup_check::{Comparison, IS_AHEAD, Verdict};
 use crate::Failure;

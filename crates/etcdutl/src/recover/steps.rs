@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use member::bootstrap::assessment;
+use lifecycle::bootstrap::assessment;
 use member::cluster::{Member, State};
 use world::DynDisk;
 

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use api::pb::etcdserverpb::Metadata;
 use api::{ClusterId, MemberId};
-use member::bootstrap::assessment::{Assessment, unused_path};
-use member::bootstrap::{Config, OpenError};
-use member::succession::{Files, Lineage};
+use lifecycle::bootstrap::assessment::{Assessment, unused_path};
+use lifecycle::bootstrap::{Config, OpenError};
+use lifecycle::succession::{Files, Lineage};
 use prost::Message;
 use world::DynDisk;
 

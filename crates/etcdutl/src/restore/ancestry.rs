@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use member::bootstrap::restore::RestoredCluster;
-use member::succession::{Files, Lineage, Predecessor};
+use lifecycle::bootstrap::restore::RestoredCluster;
+use lifecycle::succession::{Files, Lineage, Predecessor};
 use world::DynDisk;
 
 use crate::Failure;

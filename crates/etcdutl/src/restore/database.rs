@@ -6,7 +6,7 @@ use std::path::Path;
 use api::{MemberId, Revision};
 use backend::{Bucket, RevisionKey, schema};
 use bolt::{Db, Options, PageError, ReadTx, TxError, Verify, WriteTx};
-use member::bootstrap::restore::RestoredCluster;
+use lifecycle::bootstrap::restore::RestoredCluster;
 use world::DynDisk;
 
 use super::Restore;

@@ -7,7 +7,7 @@ use ::backup::History;
 use ::backup::segment::short_hash;
 use api::ClusterId;
 use compat::zap::{Level, field};
-use member::bootstrap::restore::RestoredCluster;
+use lifecycle::bootstrap::restore::RestoredCluster;
 use sha2::{Digest, Sha256};
 
 use crate::Failure;

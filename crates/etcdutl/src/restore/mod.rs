@@ -1,6 +1,6 @@
 //! `snapshot restore`: creates the data directory of one member of a new cluster from a snapshot or a backup.
 //!
-//! The WAL is written first and the database last ([`member::bootstrap::restore`]), so a member refuses to start on an
+//! The WAL is written first and the database last ([`lifecycle::bootstrap::restore`]), so a member refuses to start on an
 //! interrupted restore. The snapshot is read once: the copy is hashed as it grows, and only the pages with membership
 //! and metadata are rewritten.
 
@@ -18,8 +18,8 @@ use backup::target::redact;
 use compat::initial_cluster::InitialCluster;
 use compat::url;
 use compat::zap::{Field, Level, display, field};
-use member::bootstrap::restore::{RestoredCluster, unfinished_log};
-use member::bootstrap::{Config, OpenError};
+use lifecycle::bootstrap::restore::{RestoredCluster, unfinished_log};
+use lifecycle::bootstrap::{Config, OpenError};
 use world::{DiskFile, DynDisk, OpenMode};
 
 use crate::backup::{Catalog, Reached, Selection};

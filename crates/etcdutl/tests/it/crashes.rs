@@ -7,7 +7,7 @@ use std::time::Duration;
 use etcdutl::defrag::defrag;
 use etcdutl::log;
 use etcdutl::restore::restore;
-use member::bootstrap::{self, Config};
+use lifecycle::bootstrap::{self, Config};
 use world::sim::{ENOSPC, Fault, SimDisk};
 use world::{DynDisk, OpenMode};
 

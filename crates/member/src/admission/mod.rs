@@ -24,8 +24,8 @@ use api::Term;
 use api::pb::etcdserverpb::RequestHeader;
 use bytes::Bytes;
 
-pub(crate) use self::queue::FairQueue;
-pub(crate) use self::window::Window;
+pub use self::queue::FairQueue;
+pub use self::window::Window;
 use crate::entry::{EntryKind, Proposal, ProposalId};
 use crate::propose::{Body, wrap, wrapped_len};
 use crate::request::summarize;
@@ -74,7 +74,7 @@ impl Submission {
         }
     }
 
-    pub(crate) fn cost(&self) -> u64 {
+    pub fn cost(&self) -> u64 {
         cost(match &self.content {
             Content::Request(header, body, raw) => wrapped_len(header, *body, raw.len()),
             Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
@@ -83,7 +83,7 @@ impl Submission {
         })
     }
 
-    pub(crate) fn is_exempt(&self) -> bool {
+    pub fn is_exempt(&self) -> bool {
         let body = match &self.content {
             Content::Request(_, body, _) => Some(*body),
             Content::Forwarded(proposal) | Content::Fenced(proposal, _) | Content::Retry(proposal) => {
@@ -107,12 +107,12 @@ impl Submission {
 }
 
 /// What an entry of this length counts against the budgets.
-pub(crate) fn cost(len: usize) -> u64 {
+pub fn cost(len: usize) -> u64 {
     len as u64 + OVERHEAD_BYTES
 }
 
 /// Whether a request skips admission, because it keeps the cluster or a session alive or reduces the load.
-pub(crate) fn is_exempt(body: Body, cost: u64) -> bool {
+pub fn is_exempt(body: Body, cost: u64) -> bool {
     let is_load = matches!(body, Body::Put | Body::DeleteRange | Body::Txn | Body::LeaseGrant);
     !is_load && cost <= SMALL_BYTES
 }

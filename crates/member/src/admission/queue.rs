@@ -30,7 +30,7 @@ struct Identity {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct FairQueue {
+pub struct FairQueue {
     bytes: u64,
     sequence: u64,
     schedule: Schedule<u64>,

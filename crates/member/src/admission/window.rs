@@ -18,7 +18,7 @@ struct InFlight {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub struct Window {
     estimator: Estimator,
     in_flight: BTreeMap<ProposalId, InFlight>,
     bytes: u64,

@@ -189,7 +189,7 @@ impl Applier {
         let (index, term) = self.last;
         if std::mem::take(&mut self.unpublished) > 0 {
             self.parts.writer.finish(index, term);
-            if self.parts.writer.store().mod_revision(quotas::KEY.as_bytes()) != self.quotas_revision {
+            if self.parts.writer.store().mod_revision(api::quotas::KEY.as_bytes()) != self.quotas_revision {
                 self.load_quotas(true);
             }
         }

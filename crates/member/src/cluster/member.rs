@@ -40,9 +40,27 @@ impl From<&Member> for StoredMember {
     }
 }
 
+impl From<wal::v2store::Member> for Member {
+    fn from(member: wal::v2store::Member) -> Member {
+        Member {
+            id: member.id,
+            peer_urls: member.peer_urls,
+            is_learner: member.is_learner,
+            name: member.name,
+            client_urls: member.client_urls,
+        }
+    }
+}
+
 impl Member {
     pub fn id(&self) -> MemberId {
         MemberId(self.id)
+    }
+
+    /// Whether the member has published its client URLs, which is etcd's test too. [`Member::is_started`] cannot tell for
+    /// an initial member, which has its name from the beginning.
+    pub fn has_run(&self) -> bool {
+        !self.client_urls.is_empty()
     }
 
     /// Whether the member has published its name, which it does at its first startup.

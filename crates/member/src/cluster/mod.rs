@@ -6,7 +6,7 @@ mod conf;
 pub mod guards;
 pub mod id;
 mod member;
-pub(crate) mod store;
+pub mod store;
 mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,15 +171,15 @@ impl Cluster {
         with(&self.inner.state.read())
     }
 
-    pub(crate) fn update<R>(&self, with: impl FnOnce(&mut State) -> R) -> R {
+    pub fn update<R>(&self, with: impl FnOnce(&mut State) -> R) -> R {
         with(&mut self.inner.state.write())
     }
 
-    pub(crate) fn attributes_set_by(&self) -> u64 {
+    pub fn attributes_set_by(&self) -> u64 {
         self.inner.attributes_set_by.load(Ordering::Acquire)
     }
 
-    pub(crate) fn note_attributes_set_by(&self, request: u64) {
+    pub fn note_attributes_set_by(&self, request: u64) {
         self.inner.attributes_set_by.store(request, Ordering::Release);
     }
 }

@@ -57,7 +57,7 @@ pub fn load(view: &ReadView) -> Result<State, LoadError> {
 }
 
 /// The storage version of a database; `None` if it cannot be detected yet.
-pub(crate) fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
+pub fn storage_version(view: &ReadView) -> Result<Option<Version>, BackendError> {
     Ok(schema::detect(view)?.map(|found| Version::new(found.major, found.minor, 0)))
 }
 
@@ -69,20 +69,20 @@ fn malformed(bucket: &'static str, key: &[u8], problem: String) -> LoadError {
     }
 }
 
-pub(crate) fn put_member(batch: &mut Batch, member: &Member) {
+pub fn put_member(batch: &mut Batch, member: &Member) {
     batch.put(Bucket::Members, schema::member_key(member.id()), member.to_json());
 }
 
-pub(crate) fn remove_member(batch: &mut Batch, id: MemberId) {
+pub fn remove_member(batch: &mut Batch, id: MemberId) {
     batch.delete(Bucket::Members, schema::member_key(id));
     batch.put(Bucket::MembersRemoved, schema::member_key(id), Bytes::from_static(schema::REMOVED));
 }
 
-pub(crate) fn put_version(batch: &mut Batch, version: Version) {
+pub fn put_version(batch: &mut Batch, version: Version) {
     batch.put(Bucket::Cluster, schema::CLUSTER_VERSION, version.to_string());
 }
 
-pub(crate) fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
+pub fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
     let stored = schema::Downgrade {
         target_version: downgrade.target_version.clone(),
         enabled: downgrade.enabled,
@@ -90,6 +90,6 @@ pub(crate) fn put_downgrade(batch: &mut Batch, downgrade: &Downgrade) {
     batch.put(Bucket::Cluster, schema::DOWNGRADE, stored.encode());
 }
 
-pub(crate) fn put_conf_state(batch: &mut Batch, state: &State) {
+pub fn put_conf_state(batch: &mut Batch, state: &State) {
     batch.set_conf_state(schema::conf_state_json(&state.conf_state()));
 }

@@ -23,7 +23,7 @@ use api::MemberId;
 
 pub use placement::{Transfer, TransferCause};
 pub use report::Report;
-pub(crate) use successor::Reason;
+pub use successor::Reason;
 pub use verdict::{Cause, Outlook, Verdict};
 
 use crate::replication::PeerStatus;
@@ -93,7 +93,7 @@ impl Delays {
 
 /// The replicator's state at a tick.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Observation {
+pub struct Observation {
     /// 0 if none is known.
     pub leader: u64,
     pub term: u64,
@@ -126,7 +126,7 @@ impl Observation {
 
 /// What the replicator must do after a tick.
 #[derive(Debug, Default)]
-pub(crate) struct Actions {
+pub struct Actions {
     /// Request a read index, and report it with [`Fitness::probe_confirmed`].
     pub probe: bool,
     /// Sync the WAL, to measure an idle disk.
@@ -158,7 +158,7 @@ struct Stall {
 }
 
 #[derive(Debug)]
-pub(crate) struct Fitness {
+pub struct Fitness {
     id: u64,
     settings: Settings,
     tick: Duration,

@@ -13,14 +13,14 @@ const ABSTAIN_ELECTIONS: u32 = 10;
 
 /// Why a leader looks for a successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     /// It shuts down, or is removed.
     Leaving,
     Automatic(TransferCause),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Successor {
+pub struct Successor {
     pub id: MemberId,
     /// It cannot be brought up to date, so it must campaign with the Raft log that it has.
     pub is_forced: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Successor {
 
 /// A member's position in an election: the lowest campaigns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Rank {
+pub struct Rank {
     /// It is an arbiter, quarantined or slow.
     is_last_resort: bool,
     priority: Reverse<u32>,

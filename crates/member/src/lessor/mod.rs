@@ -182,13 +182,13 @@ impl Lessor {
     }
 
     /// The number of a lease's keys, if it exists and has expired.
-    pub(crate) fn expired_keys(&self, id: LeaseId, now: Duration) -> Option<usize> {
+    pub fn expired_keys(&self, id: LeaseId, now: Duration) -> Option<usize> {
         self.get(id).filter(|lease| lease.is_expired(now)).map(|lease| lease.key_count())
     }
 
     /// The same, if the caller should propose the lease's revocation now. Two in flight could delete a lease that a
     /// client has granted with the same ID between them.
-    pub(crate) fn begin_revocation(&self, id: LeaseId, now: Duration) -> Option<usize> {
+    pub fn begin_revocation(&self, id: LeaseId, now: Duration) -> Option<usize> {
         let lease = self.get(id)?;
         let has_begun = lease.is_expired(now) && lease.begin_revocation(now, self.inner.config.revoke_retry);
         has_begun.then(|| lease.key_count())

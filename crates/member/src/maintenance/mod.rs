@@ -6,5 +6,3 @@ pub mod compaction;
 pub mod corruption;
 pub mod defrag;
 pub mod pacing;
-pub mod recheck;
-pub mod scrub;

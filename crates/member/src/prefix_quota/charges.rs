@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use api::pb::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use api::quotas::{KEY, Settings};
 use api::{Code, Status};
 use mvcc::index::KeyRange;
 use mvcc::{MvccError, Store};
-use quotas::{KEY, Settings};
 use smallvec::SmallVec;
 
 use super::{Resource, Table, share};
@@ -168,7 +168,9 @@ pub fn reaches_settings(request: &Request, exists: impl Fn() -> bool) -> bool {
 pub fn check_settings(request: &Request) -> Result<(), Status> {
     let mut problem = None;
     request.each_operation(&mut |operation| match operation {
-        Operation::Put(put) if put.key == KEY && !put.value.is_empty() && !quotas::is_later_version(&put.value) => {
+        Operation::Put(put)
+            if put.key == KEY && !put.value.is_empty() && !api::quotas::is_later_version(&put.value) =>
+        {
             problem = problem.take().or(Settings::parse(&put.value).err());
         }
         _ => {}

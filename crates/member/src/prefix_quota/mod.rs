@@ -21,10 +21,10 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use api::quotas::REJECTED;
 use api::{Code, Status};
 use mvcc::MvccError;
 use parking_lot::{Mutex, RwLock};
-use quotas::REJECTED;
 use smallvec::SmallVec;
 
 use crate::cluster::Cluster;
@@ -112,7 +112,7 @@ impl PrefixQuotas {
     }
 
     /// Reads the settings key, which has just changed or comes with a database. The writer must be between batches.
-    pub(crate) fn load(&self, writer: &mut mvcc::Writer, has_changed: bool) {
+    pub fn load(&self, writer: &mut mvcc::Writer, has_changed: bool) {
         let table = Table::load(writer, &self.table(), has_changed);
         let has_quotas = table.quotas().len() > 0;
         *self.inner.table.write() = Arc::new(table);
@@ -149,7 +149,7 @@ impl PrefixQuotas {
     }
 
     /// The verdict on a write. With a ticket, a write that has to wait keeps its place before later ones.
-    pub(crate) fn verdict(
+    pub fn verdict(
         &self,
         store: &mvcc::Store,
         cluster: &Cluster,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use api::pb::etcdserverpb::RangeRequest;
+use api::quotas::{KEY, Limits, Settings};
 use mvcc::usage::Meters;
 use parking_lot::Mutex;
-use quotas::{KEY, Limits, Settings};
 
 use super::charges::Charge;
 use super::flight::Flight;

@@ -5,10 +5,10 @@ use std::path::Path;
 use api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::pb::etcdserverpb::request_op::Request as Op;
 use api::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use api::quotas::{KEY, Limits, Settings};
 use api::{RaftIndex, Term};
 use mvcc::{NoLeases, Store, StoreOptions, Writer};
 use proptest::prelude::*;
-use quotas::{KEY, Limits, Settings};
 use world::sim::SimDisk;
 
 use super::*;

@@ -3,7 +3,7 @@
 //! It scans the top-level fields of `InternalRaftRequest` by hand and decodes only the request's own, so a put pays for
 //! no other field. Keys and values remain slices of the entry. It also reads the v2 requests of etcd 3.5.
 
-pub(crate) mod caller;
+pub mod caller;
 mod kinds;
 mod operations;
 mod short;
@@ -12,8 +12,8 @@ mod v2;
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field, string};
 
-pub(crate) use caller::AuthInfo;
-pub(crate) use kinds::canonical;
+pub use caller::AuthInfo;
+pub use kinds::canonical;
 pub use kinds::{AuthRequest, Body, Request};
 pub use operations::Operation;
 
@@ -53,7 +53,7 @@ impl From<prost::DecodeError> for DecodeError {
 const ID_TAG: u32 = 1;
 const V2_TAG: u32 = 2;
 /// The header's field number in `InternalRaftRequest`.
-pub(crate) const HEADER_TAG: u32 = 100;
+pub const HEADER_TAG: u32 = 100;
 
 /// Decodes the data of a normal entry.
 ///
@@ -84,7 +84,7 @@ pub fn decode(data: Bytes) -> Result<Decoded, DecodeError> {
 
 /// What the replicator needs to know about a request before it is applied.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Summary {
+pub struct Summary {
     pub id: u64,
     pub body: Option<Body>,
     /// The lease that it grants or revokes.
@@ -103,7 +103,7 @@ impl Summary {
 }
 
 /// Reads a normal entry without decoding keys or values. `None` if it is malformed, which the applier reports.
-pub(crate) fn summarize(data: Bytes) -> Option<Summary> {
+pub fn summarize(data: Bytes) -> Option<Summary> {
     let fields = Fields::read(data).ok()?;
     let id = match fields.header {
         Some(header) => read_header(header).ok()?.0,

@@ -63,7 +63,7 @@ impl From<UnsupportedDatabase> for ReceiveError {
 }
 
 /// The state of a received database, except for its keys.
-pub(crate) struct Decoded {
+pub struct Decoded {
     pub state: cluster::State,
     pub alarms: Vec<etcdserverpb::AlarmMember>,
     pub auth: schema::StoredAuth,
@@ -122,7 +122,7 @@ impl Incoming {
         self.verify(file, &snap::find_database(&file.disk, &file.snap_dir, self.index().0)?)
     }
 
-    pub(crate) fn verify(&self, file: &DatabaseFile, path: &Path) -> Result<(), ReceiveError> {
+    pub fn verify(&self, file: &DatabaseFile, path: &Path) -> Result<(), ReceiveError> {
         let options = backend::Options {
             read_only: true,
             verify: self.digest.is_none(),
@@ -142,7 +142,7 @@ impl Incoming {
     }
 
     /// Checks that the database has reached this snapshot's index, and that this version supports it.
-    pub(crate) fn decode(&self, received: &Backend, path: &Path) -> Result<Decoded, ReceiveError> {
+    pub fn decode(&self, received: &Backend, path: &Path) -> Result<Decoded, ReceiveError> {
         let (index, held) = (self.index().0, received.consistent_index().0);
         if held < index {
             return Err(ReceiveError::Behind { index, held });

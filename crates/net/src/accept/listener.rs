@@ -196,7 +196,7 @@ fn bind(address: SocketAddr, only_v6: bool, reuse_port: bool) -> io::Result<TcpL
     socket.bind(&address.into())?;
     // Accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)), which saves system calls per connection.
     socket.set_tcp_nodelay(true)?;
-    client::net::keep_alive::enable_keep_alive(&socket)?;
+    dial::net::keep_alive::enable_keep_alive(&socket)?;
     socket.set_nonblocking(true)?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())

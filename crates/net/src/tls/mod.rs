@@ -20,10 +20,10 @@ pub use reasons::reason;
 pub(crate) use sni::HelloFilter;
 
 use certificates::ReloadingCertificate;
-use client::tls::reloading::FileStamp;
-use client::tls::{Authorities, CertVerifier, FileError};
 use compat::errno;
 use compat::strconv::quote;
+use dial::tls::reloading::FileStamp;
+use dial::tls::{Authorities, CertVerifier, FileError};
 use names::AllowedNames;
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};

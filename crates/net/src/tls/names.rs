@@ -1,8 +1,8 @@
 //! Checks a certificate's names against the allowed names in the flags, and against the connection's source address.
 
 use super::{ClientIdentity, TlsError, TlsSettings};
-use client::tls::Rule;
 use compat::strconv::quote;
+use dial::tls::Rule;
 use futures_util::future::{BoxFuture, select_ok};
 use rustls::{CertificateError, Error};
 use std::net::IpAddr;
@@ -88,7 +88,7 @@ pub(crate) async fn verify_source_address(identity: &ClientIdentity, from: IpAdd
         wildcards.iter().any(|name| found.ends_with(&name[1..])) || names.iter().any(|name| *name == found)
     };
     let reverse = async {
-        let found = client::net::names_of(from)
+        let found = dial::net::names_of(from)
             .await
             .map_err(|error| Some(format!("lookup {from}: {error}")))?;
         found.iter().any(is_named).then_some(()).ok_or(None)
@@ -96,7 +96,7 @@ pub(crate) async fn verify_source_address(identity: &ClientIdentity, from: IpAdd
     let mut lookups: Vec<BoxFuture<'_, Result<(), Option<String>>>> = vec![Box::pin(reverse)];
     for name in &names {
         lookups.push(Box::pin(async move {
-            let found = client::resolve(name, 0)
+            let found = dial::resolve(name, 0)
                 .await
                 .map_err(|error| Some(format!("lookup {name}: {error}")))?;
             found

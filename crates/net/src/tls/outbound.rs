@@ -3,8 +3,8 @@
 use super::certificates::ReloadingCertificate;
 use super::names::AllowedNames;
 use super::{TlsError, TlsSettings, provider, versions, warn_ca_reload_failed};
-use client::tls::reloading::FileStamp;
-use client::tls::{Authorities, CertVerifier, InsecureServerVerifier};
+use dial::tls::reloading::FileStamp;
+use dial::tls::{Authorities, CertVerifier, InsecureServerVerifier};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;

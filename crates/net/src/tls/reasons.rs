@@ -2,5 +2,5 @@
 
 /// The log text for a connection or handshake error.
 pub fn reason(error: &std::io::Error) -> String {
-    client::tls::io_reason(error).unwrap_or_else(|| compat::errno::reason(error))
+    dial::tls::io_reason(error).unwrap_or_else(|| compat::errno::reason(error))
 }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use config::feature_gates::Feature;
 use config::startup::Prepared;
+use lifecycle::repair::Files;
 use member::maintenance::corruption::Kind;
-use member::repair::Files;
 
 use crate::node::{self, Node};
 

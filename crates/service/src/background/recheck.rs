@@ -1,11 +1,11 @@
-//! Steps `member::maintenance::recheck` while this member is quarantined for its database.
+//! Steps `lifecycle::recheck` while this member is quarantined for its database.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lifecycle::recheck::{Recheck, Step};
+use lifecycle::repair::{Files, Quarantine};
 use member::maintenance::budget::Urgency;
-use member::maintenance::recheck::{Recheck, Step};
-use member::repair::{Files, Quarantine};
 use telemetry::log::{self, field};
 
 use crate::node::Node;

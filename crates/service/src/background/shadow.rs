@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lifecycle::repair::{Evidence, Quarantine};
 use member::maintenance::corruption::Responses;
-use member::repair::{Evidence, Quarantine};
 use member::shadow::{Comparisons, Verdict};
 use mvcc::HashKv;
 use telemetry::log::{self, field};

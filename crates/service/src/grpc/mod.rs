@@ -30,7 +30,7 @@ use std::sync::Arc;
 use api::{Code, Error, Status};
 use bytes::Bytes;
 use http2::{BoxFuture, CallEvent, Context, Encoded, MessageReceiver, MessageSender, MethodId, Reply, Route};
-use member::lifecycle::policy::{self, Recovery, Refusal, Rules};
+use lifecycle::machine::policy::{self, Recovery, Refusal, Rules};
 use prost::{Message, Name};
 
 use crate::auth::Caller;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use api::{Error, Status};
 use bytes::Bytes;
+use lifecycle::machine::policy::{self, Recovery, Refusal, Rules, Treatment};
 use member::fitness::Cause;
-use member::lifecycle::policy::{self, Recovery, Refusal, Rules, Treatment};
 
 use super::{Method, is_serializable};
 use crate::auth::Caller;

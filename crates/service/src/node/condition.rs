@@ -1,9 +1,9 @@
-//! This member's `member::lifecycle::State`, which every request reads without a lock.
+//! This member's `lifecycle::machine::State`, which every request reads without a lock.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use member::lifecycle::{Health, Phase, State};
+use lifecycle::machine::{Health, Phase, State};
 use parking_lot::Mutex;
 
 use super::Node;
@@ -42,7 +42,7 @@ impl Node {
         }
     }
 
-    /// See [`member::lifecycle::Lifecycle::reason`].
+    /// See [`lifecycle::machine::Lifecycle::reason`].
     pub(crate) fn reason(&self) -> String {
         self.condition.reason.lock().clone()
     }

@@ -141,7 +141,7 @@ pub struct Node {
     leadership: Leadership,
     learner_limit: LearnerLimit,
     proposals: Proposals,
-    quarantine: watch::Sender<Option<member::repair::Quarantine>>,
+    quarantine: watch::Sender<Option<lifecycle::repair::Quarantine>>,
     reads: Reads,
     redirects: Redirects,
     scrub_requests: (crossbeam_channel::Sender<()>, crossbeam_channel::Receiver<()>),

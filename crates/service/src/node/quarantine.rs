@@ -1,4 +1,4 @@
-//! Whether this member is quarantined, and what that means for requests. `member::lifecycle` acts on it.
+//! Whether this member is quarantined, and what that means for requests. `lifecycle::machine` acts on it.
 
 use std::time::{Duration, Instant};
 
@@ -6,8 +6,8 @@ use api::pb::etcdserverpb::compare::CompareTarget;
 use api::pb::etcdserverpb::request_op::Request as Operation;
 use api::pb::etcdserverpb::{Compare, PutRequest, RequestOp};
 use api::{Code, Status};
-use member::lifecycle::Health;
-use member::repair::{Evidence, Quarantine};
+use lifecycle::machine::Health;
+use lifecycle::repair::{Evidence, Quarantine};
 use member::replicate::Input;
 use member::request::Request;
 use telemetry::log::{self, field};
@@ -71,7 +71,7 @@ impl Node {
         self.refresh_health();
     }
 
-    /// See [`member::lifecycle::Action::EndQuarantine`].
+    /// See [`lifecycle::machine::Action::EndQuarantine`].
     pub(crate) fn end_database_quarantine(&self) -> Result<(), String> {
         let has_ended = self.quarantine.send_if_modified(|state| {
             let has_ended = state

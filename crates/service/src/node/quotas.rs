@@ -102,7 +102,11 @@ impl Node {
         // An expired token keeps its own error, on which clients log in again.
         self.require_user(caller).await?;
         let denied = Error::PermissionDenied;
-        let text = format!("{}: only root may change or delete the quotas in {}", denied.message(), quotas::KEY);
+        let text = format!(
+            "{}: only root may change or delete the quotas in {}",
+            denied.message(),
+            api::quotas::KEY
+        );
         Err(Status::new(denied.code(), text))
     }
 

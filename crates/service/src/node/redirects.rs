@@ -10,10 +10,10 @@ use api::methods::Method;
 use api::{Code, Status};
 use gateway::Peer;
 use http2::BoxFuture;
+use lifecycle::machine::Health;
+use lifecycle::machine::policy::{Recovery, Rules};
 use member::fitness::redirect::{Call, Connection, Decision, MAX_RETRIED_BYTES, Redirector, Retries};
 use member::fitness::{Cause, Outlook, Verdict};
-use member::lifecycle::Health;
-use member::lifecycle::policy::{Recovery, Rules};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

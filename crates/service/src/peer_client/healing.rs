@@ -122,7 +122,7 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use net::dial::Dialler;
+    use net::dialler::Dialler;
     use net::tls::{TlsSettings, Trust};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

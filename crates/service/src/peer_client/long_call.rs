@@ -39,7 +39,7 @@ async fn await_silence<F: Future<Output = bool>>(mut responds: impl FnMut() -> F
 
 #[cfg(test)]
 mod tests {
-    use net::dial::Dialler;
+    use net::dialler::Dialler;
     use net::tls::{TlsSettings, Trust};
 
     use super::*;

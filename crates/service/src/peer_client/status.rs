@@ -5,9 +5,9 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 use bytes::Bytes;
 use http::StatusCode;
-use member::bootstrap::ExistingCluster;
-use member::lifecycle::Status;
-use member::succession::Lineage;
+use lifecycle::bootstrap::ExistingCluster;
+use lifecycle::machine::Status;
+use lifecycle::succession::Lineage;
 use net::fetch::Call;
 use prost::Message;
 

@@ -13,10 +13,10 @@ use gateway::{Body, BoxFuture, Versions, response, version_json_as};
 use host::failpoint;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
+use lifecycle::succession::Lineage;
 use member::cluster::Member;
 use member::lessor::LeaseError;
 use member::replicate::Witness;
-use member::succession::Lineage;
 use prost::Message;
 use serde::Deserialize;
 

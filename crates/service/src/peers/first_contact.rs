@@ -1,4 +1,4 @@
-//! Holds the peers' Raft messages back until `member::lifecycle` has confirmed this member's ID.
+//! Holds the peers' Raft messages back until `lifecycle::machine` has confirmed this member's ID.
 //!
 //! It asks each peer in two ways: over HTTP, which etcd also serves, and by a note, which also works if only the peer can
 //! open connections.
@@ -12,8 +12,8 @@ use api::pb::raftpb::Message;
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use member::bootstrap::{ExistingCluster, FirstContact};
-use member::lifecycle::reported_members;
+use lifecycle::bootstrap::{ExistingCluster, FirstContact};
+use lifecycle::machine::reported_members;
 use member::replicate::Input;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -114,7 +114,7 @@ impl Gate {
         self.is_closed.store(false, Ordering::Release);
     }
 
-    /// See [`member::lifecycle::Action::Contact`]. A round that settles nothing ends with a pause.
+    /// See [`lifecycle::machine::Action::Contact`]. A round that settles nothing ends with a pause.
     pub async fn contact(&self, node: &Node, mut contact: FirstContact) -> Vec<(MemberId, ExistingCluster)> {
         let mut others = node.cluster().members();
         others.retain(|member| member.id() != node.member_id());

@@ -13,12 +13,12 @@ use config::Config;
 use config::feature_gates::Feature;
 use gateway::{Body, response};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use member::bootstrap::ExistingCluster;
+use lifecycle::bootstrap::ExistingCluster;
+use lifecycle::join::{Admissions, Admit};
+use lifecycle::machine::{self, token_hash};
+use lifecycle::repair::Files;
 use member::cluster::{Member, id};
-use member::join::{Admissions, Admit};
-use member::lifecycle::{self, token_hash};
 use member::maintenance::budget::Urgency;
-use member::repair::Files;
 use member::snapshot::Outgoing;
 use parking_lot::Mutex;
 use prost::Message;
@@ -64,7 +64,7 @@ pub(crate) struct Healing {
     admits: bool,
     /// `--auto-join-insecure`
     admits_without_tls: bool,
-    /// See `member::bootstrap::Opened::is_restored`.
+    /// See `machine::bootstrap::Opened::is_restored`.
     pub is_restored: bool,
     loans: Arc<Semaphore>,
     loan: Arc<Mutex<Option<Loan>>>,
@@ -136,9 +136,9 @@ impl Healing {
         let read = tokio::time::timeout(node.limits().election, node.read_index());
         let is_current = node.progress().leader() != 0 && read.await.is_ok_and(|read| read.is_ok());
         let is_verified = tokio::task::spawn_blocking(move || files.is_verified()).await.unwrap_or(false);
-        let members = lifecycle::reported_members(node.cluster(), node.progress());
+        let members = machine::reported_members(node.cluster(), node.progress());
         let json = members_json(&members);
-        let status = lifecycle::Status {
+        let status = machine::Status {
             name: self.name.clone(),
             is_quarantined: node.notice_damage(),
             state: node.condition().name().to_owned(),

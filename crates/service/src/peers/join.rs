@@ -2,14 +2,14 @@
 //! member was already bootstrapped, or is expected to join. For a join, it provides the membership, and the versions
 //! are checked.
 //!
-//! As in etcd, the members are tried in turn. `member::bootstrap` assigns the IDs.
+//! As in etcd, the members are tried in turn. `lifecycle::bootstrap` assigns the IDs.
 
 use std::time::{Duration, Instant};
 
 use api::{ClusterId, MemberId};
 use config::{Config, InitialCluster};
 use futures_util::future::join_all;
-use member::bootstrap::ExistingCluster;
+use lifecycle::bootstrap::ExistingCluster;
 use member::cluster::{Member, Version};
 use net::fetch::CallError;
 use telemetry::log::{self, error_field, field};

@@ -7,9 +7,9 @@ use api::pb::etcdserverpb as pb;
 use api::{ClusterId, Error, LeaseId, MemberId, Status};
 use bytes::Bytes;
 use gateway::{BoxFuture, Metadata, StatusSource, Versions};
+use lifecycle::machine::reported_members;
 use member::cluster::Member;
 use member::lessor::LeaseError;
-use member::lifecycle::reported_members;
 use member::replicate::Witness;
 use telemetry::log::{self, error_field, field};
 

@@ -14,7 +14,7 @@ pub(crate) mod transport;
 
 pub use endpoints::{PeerEndpoints, PeerMember};
 pub use member::NodeMember;
-pub use net::dial::{BoxStream, Dialler, Stream};
+pub use net::dialler::{BoxStream, Dialler, Stream};
 pub use net::fetch::{Call, CallError, Client as Fetcher};
 pub use removal as lookout;
 

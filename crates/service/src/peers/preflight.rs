@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use api::{ClusterId, MemberId};
-use member::bootstrap::ExistingCluster;
+use lifecycle::bootstrap::ExistingCluster;
+use lifecycle::succession::{Files, Rivals};
 use member::cluster::{Cluster, Member};
-use member::succession::{Files, Rivals};
 use telemetry::log::{self, field};
 use tokio::task::JoinSet;
 

@@ -1,12 +1,12 @@
-//! Drives `member::removal`: probes the addresses at which this member is rejected, and logs which process responds
+//! Drives `lifecycle::removal`: probes the addresses at which this member is rejected, and logs which process responds
 //! there.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::MemberId;
+use lifecycle::removal::{Address, Probe, ProbeKind, ProbeResult, RETRY_INTERVAL, Reception, RemovalDetector, Step};
 use member::cluster::Member;
-use member::removal::{Address, Probe, ProbeKind, ProbeResult, RETRY_INTERVAL, Reception, RemovalDetector, Step};
 use net::fetch::CallError;
 use parking_lot::Mutex;
 use peer::PeerUrl;

@@ -1,4 +1,4 @@
-//! Drives `member::succession` in a running member: asks the voters that reject it whether they were recovered.
+//! Drives `lifecycle::succession` in a running member: asks the voters that reject it whether they were recovered.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use api::{ClusterId, MemberId, Term};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use member::removal::Address;
-use member::succession::{Files, Lineage, Observer, Suspect};
+use lifecycle::removal::Address;
+use lifecycle::succession::{Files, Lineage, Observer, Suspect};
 use telemetry::log::{self, error_field, field};
 
 use super::removal::{PROBE_TIMEOUT, REMOVED};

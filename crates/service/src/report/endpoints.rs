@@ -6,8 +6,8 @@ use api::pb::etcdserverpb::{AlarmType, RangeRequest};
 use api::{MemberId, Status};
 use bytes::Bytes;
 use gateway::{Alarm, BoxFuture, StatusSource, Versions};
+use lifecycle::machine::Health;
 use member::fitness::Cause;
-use member::lifecycle::Health;
 use tokio::sync::oneshot;
 
 use crate::node::{Node, storage_version, unfit_error};

@@ -28,7 +28,7 @@ pub(super) fn refresh(metrics: &Metrics, node: &Node) {
         metrics.unfit.with(&[cause.name()]).set(i64::from(current == Some(cause)));
     }
     let condition = node.condition().name();
-    for state in member::lifecycle::State::named().filter(|state| state.phase.has_member()) {
+    for state in lifecycle::machine::State::named().filter(|state| state.phase.has_member()) {
         metrics.state.with(&[state.name()]).set(i64::from(state.name() == condition));
     }
     let lag = progress.current_at().map(|at| node.now().saturating_sub(at).as_secs_f64());

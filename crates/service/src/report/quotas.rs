@@ -17,10 +17,13 @@ pub fn log_change(table: &Table, logged_revision: &mut i64) {
     match &table.error {
         Some(error) => log::warn(
             "the prefix quotas are unreadable, so none is enforced; fix or delete their key",
-            &[field("key", quotas::KEY), field("error", error)],
+            &[field("key", api::quotas::KEY), field("error", error)],
         ),
         None if table.revision == 0 => {
-            log::warn("the prefix quotas were deleted, so none is enforced", &[field("key", quotas::KEY)]);
+            log::warn(
+                "the prefix quotas were deleted, so none is enforced",
+                &[field("key", api::quotas::KEY)],
+            );
         }
         None => log::info(
             "loaded the prefix quotas",

@@ -1,4 +1,4 @@
-//! Carries out the actions of `member::lifecycle` that neither start nor stop the member.
+//! Carries out the actions of `lifecycle::machine` that neither start nor stop the member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use api::{ClusterId, MemberId};
 use config::startup::Prepared;
 use futures_util::future::join_all;
-use member::bootstrap::ExistingCluster;
+use lifecycle::bootstrap::ExistingCluster;
+use lifecycle::machine::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
 use member::fitness::Verdict;
-use member::lifecycle::{Action, Event, Observation, Offer, Part, Response, Storage, Survey};
 use mvcc::HashKv;
 use parking_lot::Mutex;
 use prost::Message;

@@ -7,11 +7,10 @@ use audit::Audit;
 use config::Config;
 use config::feature_gates::Feature;
 use config::startup::Prepared;
-use member::bootstrap::{self, FirstContact, OpenError, Unconfirmed};
+use lifecycle::bootstrap::{self, FirstContact, OpenError, Unconfirmed};
+use lifecycle::repair::{Evidence, Files, Quarantine};
 use member::cluster::Cluster;
 use member::fitness;
-use member::handles::Handles;
-use member::repair::{Evidence, Files, Quarantine};
 use member::replicate::Replicator;
 use telemetry::log::{self, field};
 use world::DynDisk;
@@ -153,7 +152,7 @@ fn build_node(
     queues: &Queues,
 ) -> Result<(Arc<Node>, Machines), RunError> {
     let auth_config = AuthConfig::new(config)?;
-    let state = Handles::of(&opened);
+    let state = opened.handles();
     let mut replicator = Replicator::new(opened.start, opened.progress.clone()).map_err(OpenError::from)?;
     replicator.observe_membership(opened.cluster.clone());
     replicator.limit_catch_up(opened.quota);

@@ -1,4 +1,4 @@
-//! Drives `member::lifecycle`: starts and stops the member, and shows its state on the ports.
+//! Drives `lifecycle::machine`: starts and stops the member, and shows its state on the ports.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::{Pin, pin};
@@ -10,8 +10,8 @@ use config::InitialCluster;
 use config::feature_gates::Feature;
 use config::startup::{Prepared, Refusal};
 use http::{HeaderMap, HeaderValue};
-use member::bootstrap::OpenError;
-use member::lifecycle::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
+use lifecycle::bootstrap::OpenError;
+use lifecycle::machine::{Action, End, Entry, Event, Level, Lifecycle, Phase, Settings, Status, Storage, token_hash};
 use parking_lot::Mutex;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};

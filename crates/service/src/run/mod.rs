@@ -1,4 +1,4 @@
-//! Runs a member from its start to its end. `driver` follows the decisions of `member::lifecycle`.
+//! Runs a member from its start to its end. `driver` follows the decisions of `lifecycle::machine`.
 
 mod actions;
 mod assemble;
@@ -18,8 +18,8 @@ use std::time::Duration;
 use config::Config;
 use config::discovery::DiscoveryError;
 use config::startup::{Prepared, Refusal};
-use member::bootstrap::OpenError;
-use net::dial::Dialler;
+use lifecycle::bootstrap::OpenError;
+use net::dialler::Dialler;
 use net::tls::{TlsSettings, Trust};
 use telemetry::log;
 

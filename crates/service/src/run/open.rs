@@ -7,10 +7,10 @@ use compat::url::Url;
 use config::feature_gates::Feature;
 use config::startup::Prepared;
 use config::{Config, InitialCluster, discovery};
-use member::bootstrap::{self, ExistingCluster, Note, OpenError, Unconfirmed};
-use member::lifecycle::{Entry, Event, corruption_to_salvage};
-use member::repair::{Files, Quarantine};
-use member::succession;
+use lifecycle::bootstrap::{self, ExistingCluster, Note, OpenError, Unconfirmed};
+use lifecycle::machine::{Entry, Event, corruption_to_salvage};
+use lifecycle::repair::{Files, Quarantine};
+use lifecycle::succession;
 use net::accept::{ConnectionLimiter, Listener};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
@@ -167,7 +167,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
     let had_record = bootstrap::CleanStop::new(&disk, &config.snap_dir(), &config.wal_dir_path()).exists();
     let member = open_directory(&disk, &prepared, &mut member_config, &clock, &peers).await?;
     log_notes(&member.notes);
-    if let Some(detail) = member::bootstrap::assessment::rollback_warning(&disk, &member_config, &member)? {
+    if let Some(detail) = lifecycle::bootstrap::assessment::rollback_warning(&disk, &member_config, &member)? {
         log::warn(
             "possible data loss: this member's files were rolled back",
             &[field("detail", detail)],
@@ -183,7 +183,7 @@ pub async fn open(prepared: &Prepared, peers: &Peers, entry: Entry) -> Result<Re
     let quarantine = bootstrap::repair::quarantine_of(&member, &files).map_err(member_config.disk_error())?;
     let lists_others = InitialCluster::parse(&config.initial_cluster).is_ok_and(|listed| listed.members().len() > 1);
     let discovers = !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty();
-    member::bootstrap::default_member::check_not_default_member(&member_config, &member, lists_others || discovers)?;
+    lifecycle::bootstrap::default_member::check_not_default_member(&member_config, &member, lists_others || discovers)?;
     // Valid checksums show that Quorate was the last to write. Its process may have stopped while this one waited.
     let is_unclean = member.backend.rebuilt_checksums().is_none()
         && member.initial_peers.is_empty()
@@ -285,7 +285,7 @@ async fn open_directory(
     let unix_ms = unix_time().as_millis() as u64;
     let mut warned = false;
     loop {
-        match member::bootstrap::unsynced::open_keeping_cache(disk, config, clock.now(), unix_ms) {
+        match lifecycle::bootstrap::unsynced::open_keeping_cache(disk, config, clock.now(), unix_ms) {
             Err(OpenError::DatabaseLocked(path)) => {
                 if !warned && clock.now() > LOCK_WARNING_DELAY {
                     warned = true;

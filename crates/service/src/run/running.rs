@@ -8,9 +8,9 @@ use compat::url::Url;
 use config::Config;
 use config::startup::Prepared;
 use crossbeam_channel::Sender;
-use member::bootstrap::Unconfirmed;
+use lifecycle::bootstrap::Unconfirmed;
+use lifecycle::repair::Files;
 use member::propose::Body;
-use member::repair::Files;
 use net::accept::ConnectionLimiter;
 use telemetry::log::{self, field};
 use tokio::runtime::Handle;
@@ -180,7 +180,7 @@ impl RunningMember {
         notices
     }
 
-    /// See [`member::lifecycle::Action::Confirm`].
+    /// See [`lifecycle::machine::Action::Confirm`].
     pub fn confirm(&self) -> std::io::Result<()> {
         self.unconfirmed.remove()?;
         self.gate.open(&self.node);
@@ -191,7 +191,7 @@ impl RunningMember {
         self.listeners.iter().for_each(ClientListeners::serve_clients);
     }
 
-    /// See [`member::lifecycle::Action::Checkpoint`]. On success, the WAL is no reason for a quarantine any more.
+    /// See [`lifecycle::machine::Action::Checkpoint`]. On success, the WAL is no reason for a quarantine any more.
     pub async fn checkpoint(&self) -> Result<(), String> {
         let node = &self.node;
         let snapshot = async {
@@ -217,7 +217,7 @@ impl RunningMember {
             let Settings { disk, wal_dir, .. } = &settings;
             let held = settings.backup.as_ref().map_or(0, |hold| hold.segments(disk, wal_dir));
             let keep = if settings.max_wals == 0 { 0 } else { held.max(1) };
-            member::lifecycle::drop_obsolete_segments(disk, wal_dir, keep)?;
+            lifecycle::machine::drop_obsolete_segments(disk, wal_dir, keep)?;
             files.quarantine().map_err(|error| error.to_string())
         };
         let recorded = tokio::task::spawn_blocking(purge).await.map_err(|error| error.to_string())??;

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use config::startup::Prepared;
-use member::bootstrap::OpenError;
+use lifecycle::bootstrap::OpenError;
 use telemetry::log;
 
 use super::{Peers, RunError, Stage, announce, failed_start, run_members};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use config::startup::Prepared;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
-use member::lifecycle::{Phase, Status};
+use lifecycle::machine::{Phase, Status};
 use net::accept::{self, Admission, ConnectionLimiter, Incoming, Listener};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use api::MemberId;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
+use lifecycle::bootstrap::CleanStop;
 use member::apply::{Applier, ApplyOutcome};
-use member::bootstrap::CleanStop;
 use member::driver::{ApplyCommand, DUTY_INTERVAL};
 use member::duties::Duties;
 use member::maintenance::commits::CommitPacer;

@@ -1,11 +1,11 @@
-//! The scrubber's thread: steps `member::maintenance::scrub` at a limited rate, and quarantines the member on damage.
+//! The scrubber's thread: steps `lifecycle::scrub` at a limited rate, and quarantines the member on damage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded, never, select};
+use lifecycle::scrub::{Progress, Scrub};
 use member::maintenance::budget::Urgency;
-use member::maintenance::scrub::{Progress, Scrub};
 use telemetry::log::{self, field};
 
 use super::{Settings, preload};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use client::{Client, Endpoint, Options, RetryPolicy};
+use client::{Client, Options, RetryPolicy};
 use config::Config;
+use dial::Endpoint;
 use telemetry::log::{self, field};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};

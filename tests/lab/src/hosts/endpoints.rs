@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use client::{BoxFuture, Client, Connector, Endpoint, Io, PlainConnector, TlsConnector};
+use client::{BoxFuture, Client};
+use dial::{Connector, Endpoint, Io, PlainConnector, TlsConnector};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use backend::{Backend, Batch, Bucket, Options, schema};
-use member::bootstrap::assessment::{Assessment, Plan, Source, rollback_warning};
-use member::bootstrap::offline::OfflineApplier;
-use member::bootstrap::{Config, Note};
-use member::lifecycle::{Entry, Event, Storage, Task, corruption_to_salvage};
+use lifecycle::bootstrap::assessment::{Assessment, Plan, Source, rollback_warning};
+use lifecycle::bootstrap::offline::OfflineApplier;
+use lifecycle::bootstrap::{Config, Note};
+use lifecycle::machine::{Entry, Event, Storage, Task, corruption_to_salvage};
 use member::propose::Body;
 use world::Disk;
 use world::sim::{Fault, SimDisk};
@@ -374,7 +374,7 @@ fn with_corrupt_value(number: usize) -> SimDisk {
 }
 
 fn corruption(disk: &SimDisk, entry: &Entry) -> Option<String> {
-    let opened = member::bootstrap::open(&disk.dyn_disk(), &config(), Duration::ZERO, 2 << 20).unwrap();
+    let opened = lifecycle::bootstrap::open(&disk.dyn_disk(), &config(), Duration::ZERO, 2 << 20).unwrap();
     corruption_to_salvage(entry, &opened, &config().repair_files(&disk.dyn_disk()))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::Error;
 use api::pb::etcdserverpb as pb;
 use bytes::Bytes;
-use member::bootstrap::Config;
+use lifecycle::bootstrap::Config;
 use member::propose::Body;
 use world::sim::SimDisk;
 

@@ -11,7 +11,7 @@ use api::pb::authpb::Permission;
 use api::pb::etcdserverpb as pb;
 use backend::schema::StoredAuth;
 use bytes::Bytes;
-use member::bootstrap::Config;
+use lifecycle::bootstrap::Config;
 use member::propose::Body;
 use prost::Message;
 use world::Rng;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use api::LeaseId;
 use api::pb::etcdserverpb as pb;
+use lifecycle::bootstrap::Config;
 use member::apply::Response;
 use member::auth::AuthResponse;
-use member::bootstrap::Config;
 use member::propose::Body;
 use prost::Message;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use api::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request};
 use bytes::Bytes;
+use lifecycle::bootstrap::Config;
 use member::apply::Response;
-use member::bootstrap::Config;
 use member::propose::Body;
 use prost::Message;
 use world::sim::SimDisk;

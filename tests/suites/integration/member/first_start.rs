@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use api::pb::{raftpb, walpb};
 use api::{ClusterId, MemberId};
-use member::bootstrap::{self, Config, ExistingCluster, Note, OpenError, Opened};
+use lifecycle::bootstrap::{self, Config, ExistingCluster, Note, OpenError, Opened};
+use lifecycle::repair::{Evidence, Quarantine};
 use member::cluster::{Member, MemberChange};
-use member::repair::{Evidence, Quarantine};
 use world::sim::{Fault, SimDisk};
 
 use super::data_dirs::{self, unpack};

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use api::pb::etcdserverpb as pb;
 use api::{Error, LeaseId, Status};
+use lifecycle::bootstrap::Config;
 use member::apply::Response;
-use member::bootstrap::Config;
 use member::propose::Body;
 use prost::Message;
 use serde_json::{Value, json};

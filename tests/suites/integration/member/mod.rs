@@ -9,6 +9,7 @@ mod etcd_entries;
 mod first_start;
 mod histories;
 mod json;
+mod lease_calls;
 mod lifecycle;
 mod node;
 mod recheck;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
 use backend::checksums::DiskCheck;
-use member::bootstrap::Config;
-use member::handles::Handles;
-use member::maintenance::recheck::{Recheck, Step};
+use lifecycle::bootstrap::Config;
+use lifecycle::recheck::{Recheck, Step};
 use member::propose::Body;
 use world::Disk;
 use world::sim::SimDisk;
@@ -32,7 +31,7 @@ fn put_and_commit(node: &mut Node) {
 }
 
 fn attempt(disk: &SimDisk, node: &Node) -> Step {
-    let (mut recheck, handles) = (Recheck::new(&config().repair_files(&disk.dyn_disk())), Handles::of(&node.parts));
+    let (mut recheck, handles) = (Recheck::new(&config().repair_files(&disk.dyn_disk())), node.parts.handles());
     std::iter::repeat_with(|| recheck.step(Duration::ZERO, &handles))
         .find(|step| *step != Step::More)
         .unwrap()

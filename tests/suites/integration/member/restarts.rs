@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::pb::etcdserverpb as pb;
-use member::bootstrap::{CleanStop, Config, Note};
-use member::handles::Handles;
+use lifecycle::bootstrap::{CleanStop, Config, Note};
 use member::maintenance::commits::{CommitPacer, MAX_COMMIT_DELAY};
 use member::propose::Body;
 use world::OpenMode;
@@ -140,7 +139,7 @@ fn only_frequent_small_writes_wait_a_second_for_their_commit() {
     let disk = SimDisk::new();
     let config = Config::single("m0", PathBuf::from("/data"), "http://127.0.0.1:14002", "http://127.0.0.1:14001");
     let mut node = Node::start(&disk.dyn_disk(), &config, 1).expect("starts");
-    let (mut pacer, mut member) = (CommitPacer::default(), Handles::of(&node.parts));
+    let (mut pacer, mut member) = (CommitPacer::default(), node.parts.handles());
     put(&mut node, 1, 100);
     assert!(pacer.is_due(Duration::ZERO, &member), "light writes");
     put(&mut node, 60, 100);

@@ -1,8 +1,8 @@
 //! The WAL of a restored member lacks the restored keys, although it begins at index 1.
 
 use api::MemberId;
-use member::bootstrap::Config;
-use member::bootstrap::restore::RestoredCluster;
+use lifecycle::bootstrap::Config;
+use lifecycle::bootstrap::restore::RestoredCluster;
 use member::replicate::{WalRead, WalReader};
 use world::sim::SimDisk;
 

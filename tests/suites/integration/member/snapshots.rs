@@ -9,11 +9,10 @@ use api::pb::etcdserverpb as pb;
 use api::pb::raftpb::{self, MessageType};
 use backend::{Batch, Bucket};
 use bytes::Bytes;
-use member::bootstrap::{Config, ExistingCluster};
+use lifecycle::bootstrap::{Config, ExistingCluster};
+use lifecycle::scrub::{Progress, Scrub};
 use member::cluster::{Member, MemberChange};
 use member::database::DatabaseFile;
-use member::handles::Handles;
-use member::maintenance::scrub::{Progress, Scrub};
 use member::propose::Body;
 use member::replicate::{EntryKind, Input};
 use member::snapshot::{Incoming, Outgoing, ReceiveError, write_part};
@@ -400,7 +399,7 @@ fn the_scrubber_finds_the_loss_of_an_empty_bucket() {
     let (disk, config) = (SimDisk::new(), config("m0", 1000));
     let (node, _) = with_corrupt_bucket_name(&disk, &config);
     let mut scrub = Scrub::new(&disk.dyn_disk(), &config.snap_dir(), &config.wal_dir());
-    let handles = Handles::of(&node.parts);
+    let handles = node.parts.handles();
     let end = std::iter::repeat_with(|| scrub.step(&handles)).find(|progress| *progress != Progress::More);
     assert!(
         matches!(&end, Some(Progress::Damaged(found)) if found.detail.contains("bucket")),

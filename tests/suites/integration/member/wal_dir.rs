@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use api::pb::{etcdserverpb as pb, raftpb};
 use bytes::Bytes;
-use member::bootstrap::Config;
+use lifecycle::bootstrap::Config;
 use member::propose::Body;
 use member::snapshot::{Incoming, Outgoing};
 use world::sim::SimDisk;

@@ -153,7 +153,7 @@ async fn the_proxy_verifies_the_cluster() {
 #[tokio::test]
 async fn the_client_verifies_the_cluster() {
     assert_verifies_server(async |address, ca, _| {
-        let files = client::tls::Files {
+        let files = dial::tls::Files {
             authorities: ca.path("ca.pem"),
             ..Default::default()
         };

@@ -65,8 +65,8 @@ fn a_database_and_a_wal_of_different_clusters_are_refused_by_startup_too() {
     cluster.put(0, 2);
     fs::copy(other.database(0), cluster.database(0)).unwrap();
     assert_refused(cluster.recover(&[0]), &["belong to different clusters"]);
-    let config = member::bootstrap::Config::single("m0", cluster.dir(0), "", "");
-    let error = member::bootstrap::open(&disk(), &config, std::time::Duration::ZERO, 1)
+    let config = lifecycle::bootstrap::Config::single("m0", cluster.dir(0), "", "");
+    let error = lifecycle::bootstrap::open(&disk(), &config, std::time::Duration::ZERO, 1)
         .err()
         .unwrap();
     assert!(error.to_string().contains("belong to different clusters"), "{error}");
@@ -76,7 +76,7 @@ fn a_database_and_a_wal_of_different_clusters_are_refused_by_startup_too() {
 fn a_database_from_before_a_restore_does_not_win_by_its_index() {
     let cluster = Cluster::new(3, "a");
     cluster.put(0, 2);
-    let mut applier = member::bootstrap::offline::OfflineApplier::open(&disk(), &cluster.database(0)).unwrap();
+    let mut applier = lifecycle::bootstrap::offline::OfflineApplier::open(&disk(), &cluster.database(0)).unwrap();
     let log = wal::read(&disk(), &cluster.dir(0).join("member/wal"), &walpb::Snapshot::default()).unwrap();
     log.entries[3..].iter().for_each(|entry| applier.apply(entry).unwrap());
     applier.commit().unwrap();

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use member::bootstrap::{self, Config};
+use lifecycle::bootstrap::{self, Config};
 use sim::cluster::{Operations, Report, Settings, run};
 use sim::recovery::exemption;
 use world::recovery::RecoveryPath;

@@ -1,0 +1,142 @@
+//! The commands for a member whose data is damaged. An operator can run them as printed.
+
+use std::path::{Path, PathBuf};
+
+use member::cluster::Member;
+use world::DynDisk;
+
+use super::Overview;
+use crate::bootstrap::{Config, OpenError};
+use crate::repair::{Evidence, Quarantine};
+
+/// Quotes a word for a POSIX shell, if it needs that.
+pub fn shell_word(word: impl std::fmt::Display) -> String {
+    let word = word.to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word,
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
+/// The operator's working directory is not the member's.
+fn shell_path(path: &Path) -> String {
+    shell_word(std::path::absolute(path).as_deref().unwrap_or(path).display())
+}
+
+/// Makes a stopped member, and the tools, take the database as it is.
+pub fn accept_command(data_dir: &Path) -> String {
+    let [checksums, quarantine] =
+        ["member/checksums", "member/quarantine"].map(|name| shell_path(&data_dir.join(name)));
+    format!("rm -f {checksums} {quarantine}")
+}
+
+/// `path`, with a number if that name is taken.
+pub fn unused_path(disk: &DynDisk, path: &Path) -> PathBuf {
+    let numbered = (2..).map(|number| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(format!(".{number}"));
+        PathBuf::from(name)
+    });
+    let mut candidates = [path.to_owned()].into_iter().chain(numbered);
+    candidates
+        .find(|path| !disk.exists(path).unwrap_or(false))
+        .expect("the range is unbounded")
+}
+
+fn recover_command(config: &Config) -> String {
+    let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir={}", shell_path(dir)));
+    format!(
+        "etcdutl recover --data-dir={}{}",
+        shell_path(&config.data_dir),
+        wal_dir.unwrap_or_default()
+    )
+}
+
+/// What the operator can do for a member that cannot repair itself. `running_in` is its quarantine, if it runs.
+pub(crate) fn quarantine_advice(config: &Config, running_in: Option<&Quarantine>) -> String {
+    let mut advice = "see the runbook EtcdMemberQuarantined".to_owned();
+    if running_in.is_some_and(Quarantine::is_refutable) {
+        advice += ". The quarantine ends automatically once each corrupt revision is superseded and compacted";
+    }
+    // A member with a damaged WAL could not start again.
+    if running_in.is_some_and(|found| found.evidence != Evidence::Wal) {
+        advice += &format!(
+            ". If the database was edited on purpose, as with bbolt surgery, accept it as it is, including any corrupt \
+             value: stop this member, run `{}`, and start it. If no quorum of undamaged members is left, stop all \
+             members, and run `{}`, with --compare for each other member's data directory",
+            accept_command(&config.data_dir),
+            recover_command(config)
+        );
+    }
+    advice
+}
+
+/// For a member that has run, and whose data directory is empty.
+pub(crate) fn without_data(own: &Member) -> String {
+    format!(
+        "Put the directory back if it still exists. Otherwise, if the other members have a quorum, run `etcdctl member \
+         replace {} --peer-urls={}`, and start this member with the settings that it prints. If they have none, stop \
+         them, and use etcdutl recover on their data",
+        own.id(),
+        shell_word(own.peer_urls.join(","))
+    )
+}
+
+impl Overview {
+    /// `backup` is the URL of `--backup-to`, without credentials.
+    pub fn next_step(&self, disk: &DynDisk, error: &OpenError, backup: Option<&str>) -> String {
+        let mut text = self.way_back(disk, backup);
+        if error.contradicts_checksums() {
+            text += &format!(
+                ". If the database was edited on purpose, as with bbolt surgery, accept it instead: run `{}`, and start again",
+                accept_command(&self.config.data_dir)
+            );
+        }
+        text
+    }
+
+    fn way_back(&self, disk: &DynDisk, backup: Option<&str>) -> String {
+        let recover = self.recover_command(disk, backup);
+        if self.is_alone() {
+            return format!("stop this member's service, and run `{recover}`");
+        }
+        format!(
+            "stop this member's service, because it must not restart without its files. If the other members have a quorum, \
+             run `{}`, and start this member with the settings that it prints. Otherwise, stop all members, and run \
+             `{recover}`, with --compare for each other member's data directory",
+            self.replace_command(disk)
+        )
+    }
+
+    fn recover_command(&self, disk: &DynDisk, backup: Option<&str>) -> String {
+        let config = &self.config;
+        let mut command = recover_command(config);
+        if let Some(dir) = config.wal_dir.as_ref().filter(|dir| !disk.exists(dir).unwrap_or(true)) {
+            command = format!("mkdir -p {} && {command}", shell_path(dir));
+        }
+        if self.member().is_none() && self.members.members.values().any(|member| member.name == config.name) {
+            command += &format!(" --name={}", shell_word(&config.name));
+        }
+        command + &backup.map(|url| format!(" --backup={}", shell_word(url))).unwrap_or_default()
+    }
+
+    fn replace_command(&self, disk: &DynDisk) -> String {
+        let config = &self.config;
+        let lost = shell_path(&unused_path(disk, &config.data_dir.join("member.lost")));
+        let mut steps = vec![format!("mv {} {lost}", shell_path(&config.member_dir()))];
+        // Its files move, because the directory is usually a mount point.
+        if let Some(dir) = config
+            .wal_dir
+            .as_ref()
+            .filter(|dir| self.log.exists && !dir.starts_with(config.member_dir()))
+        {
+            let lost = shell_path(&unused_path(disk, &dir.join("lost")));
+            steps.push(format!("mkdir {lost} && mv {}/*.wal {lost}", shell_path(dir)));
+        }
+        let (name, urls) = (shell_word(&config.name), shell_word(config.peer_urls.join(",")));
+        let replace = format!("etcdctl member replace {name} --peer-urls={urls}");
+        // The files stay in place unless the cluster can replace this member.
+        format!("{replace} --dry-run && {} && {replace}", steps.join(" && "))
+    }
+}

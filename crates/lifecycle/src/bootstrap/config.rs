@@ -1,0 +1,189 @@
+//! A member's startup settings, and the paths in its data directory.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use world::DynDisk;
+
+use super::{ExistingCluster, OpenError};
+use crate::repair::Files;
+
+/// A member's startup settings. An undocumented field has the meaning of the flag with the same name.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub name: String,
+    pub data_dir: PathBuf,
+    /// `None`: `member/wal` below the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// Advertised peer URLs, as Go prints them.
+    pub peer_urls: Vec<String>,
+    /// Advertised client URLs.
+    pub client_urls: Vec<String>,
+    /// `--initial-cluster`, as pairs of a name and one peer URL, in the order given. The caller has already compared
+    /// this member's URLs with the advertised ones, which needs DNS.
+    pub initial_cluster: Vec<(String, String)>,
+    pub initial_cluster_token: String,
+    /// Changes the low half of each initial member's ID, so that a cluster which `--auto-join` forms differs from every
+    /// earlier one with the same flags. 0 gives etcd's IDs.
+    pub formation: u32,
+    /// `--initial-cluster-state existing`.
+    pub join_existing: bool,
+    /// The `/members` response of a running member of `--initial-cluster`, if any responded. Used only while there is
+    /// no WAL ([`super::has_log`]): a joining member finds its ID there, and a member of a new cluster must not have
+    /// started there before.
+    pub existing: Option<ExistingCluster>,
+    /// `--auto-join`.
+    pub auto_join: bool,
+    /// `--force-new-cluster`.
+    pub force_new_cluster: bool,
+    /// With `--force-new-cluster`: the other members are known to be gone, or the flag was given twice. Otherwise
+    /// startup returns them in [`super::OpenError::Others`], for the caller to check.
+    pub others_given_up: bool,
+    /// `--heartbeat-interval`.
+    pub tick: Duration,
+    /// `--election-timeout` in ticks.
+    pub election_ticks: u32,
+    /// `--pre-vote`.
+    pub pre_vote: bool,
+    /// `--snapshot-catchup-entries`.
+    pub catch_up_entries: u64,
+    /// The logger for Raft's diagnostic output.
+    pub raft_log: RaftLog,
+    pub snapshot_count: u64,
+    /// For tests: [`member::limits::SNAPSHOT_BYTES`].
+    pub snapshot_bytes: u64,
+    /// [`member::limits::LARGE_DATABASE_BYTES`], or `u64::MAX` without the feature gate `FastStartup`.
+    pub large_database_bytes: u64,
+    pub max_snapshots: usize,
+    pub max_wals: usize,
+    pub quota_backend_bytes: i64,
+    pub backend_batch_limit: usize,
+    pub compaction_batch_limit: usize,
+    /// `--max-request-bytes`.
+    pub max_request_bytes: usize,
+    pub max_learners: usize,
+    /// The feature gate `LeaseCheckpoint`.
+    pub lease_checkpoint: bool,
+    /// The feature gate `LeaseCheckpointPersist`.
+    pub lease_checkpoint_persist: bool,
+    /// `--auth-token-ttl`.
+    pub auth_token_ttl: Duration,
+    /// For tests: the size of WAL segments.
+    pub wal_options: wal::Options,
+}
+
+/// Receives Raft's diagnostic output; unrelated to the replicated Raft log. The default discards it.
+#[derive(Clone)]
+pub struct RaftLog(pub Arc<dyn raft::Logger>);
+
+impl Default for RaftLog {
+    fn default() -> RaftLog {
+        RaftLog(Arc::new(raft::logger::Silent))
+    }
+}
+
+impl std::fmt::Debug for RaftLog {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("RaftLog")
+    }
+}
+
+impl Config {
+    /// The default settings for a single-member cluster.
+    pub fn single(name: &str, data_dir: PathBuf, peer_url: &str, client_url: &str) -> Config {
+        Config {
+            name: name.into(),
+            data_dir,
+            wal_dir: None,
+            peer_urls: vec![peer_url.into()],
+            client_urls: vec![client_url.into()],
+            initial_cluster: vec![(name.into(), peer_url.into())],
+            initial_cluster_token: "etcd-cluster".into(),
+            formation: 0,
+            join_existing: false,
+            existing: None,
+            auto_join: false,
+            force_new_cluster: false,
+            others_given_up: false,
+            tick: Duration::from_millis(100),
+            election_ticks: 10,
+            pre_vote: true,
+            catch_up_entries: member::limits::CATCH_UP_ENTRIES,
+            raft_log: RaftLog::default(),
+            snapshot_count: member::limits::SNAPSHOT_COUNT,
+            snapshot_bytes: member::limits::SNAPSHOT_BYTES,
+            large_database_bytes: member::limits::LARGE_DATABASE_BYTES,
+            max_snapshots: member::limits::MAX_SNAPSHOTS,
+            max_wals: member::limits::MAX_WALS,
+            quota_backend_bytes: 0,
+            backend_batch_limit: 10_000,
+            compaction_batch_limit: 1_000,
+            max_request_bytes: api::limits::MAX_REQUEST_BYTES as usize,
+            max_learners: member::limits::MAX_LEARNERS,
+            lease_checkpoint: false,
+            lease_checkpoint_persist: false,
+            auth_token_ttl: member::limits::TOKEN_TTL,
+            wal_options: wal::Options::default(),
+        }
+    }
+
+    pub fn member_dir(&self) -> PathBuf {
+        self.data_dir.join("member")
+    }
+
+    pub fn snap_dir(&self) -> PathBuf {
+        self.member_dir().join("snap")
+    }
+
+    pub fn wal_dir(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.default_wal_dir())
+    }
+
+    /// The WAL directory without `--wal-dir`.
+    pub fn default_wal_dir(&self) -> PathBuf {
+        self.member_dir().join("wal")
+    }
+
+    pub fn db_path(&self) -> PathBuf {
+        self.snap_dir().join("db")
+    }
+
+    pub fn repair_files(&self, disk: &DynDisk) -> Files {
+        Files::new(disk, &self.member_dir(), &self.wal_dir())
+    }
+
+    /// Wraps the failure of an operation in the `member` directory.
+    pub fn disk_error(&self) -> impl Fn(std::io::Error) -> OpenError + Copy {
+        |error| OpenError::Disk {
+            path: self.member_dir(),
+            error,
+        }
+    }
+
+    /// Makes this member start as the unstarted one that `existing` lists at its peer URLs.
+    pub fn join(&mut self, existing: ExistingCluster) {
+        let mut initial_cluster = Vec::new();
+        for member in &existing.members {
+            let is_local = member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
+            // Names only group the URLs, and unstarted members have none.
+            let name = if is_local {
+                self.name.clone()
+            } else {
+                format!("{}-{}", self.name, member.id())
+            };
+            initial_cluster.extend(member.peer_urls.iter().map(|url| (name.clone(), url.clone())));
+        }
+        (self.initial_cluster, self.join_existing, self.existing) = (initial_cluster, true, Some(existing));
+    }
+
+    /// 5 s plus two election timeouts.
+    pub fn request_timeout(&self) -> Duration {
+        member::limits::REQUEST_TIMEOUT + 2 * self.election()
+    }
+
+    /// The election timeout.
+    pub fn election(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+}

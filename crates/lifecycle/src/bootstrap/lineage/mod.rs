@@ -1,0 +1,143 @@
+//! From which clusters a member was recovered, and what that means for its startup. The module `succession` has the
+//! part of the members that it has left out.
+
+mod files;
+
+use api::{ClusterId, MemberId};
+use member::cluster::{Member, State};
+use serde::{Deserialize, Serialize};
+
+use super::ExistingCluster;
+
+pub use files::Files;
+
+const VERSION: u32 = 1;
+const MAX_PREDECESSORS: usize = 16;
+
+/// A member that a recovery has left out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Abandoned {
+    pub id: u64,
+    pub name: String,
+    pub peer_urls: Vec<String>,
+}
+
+impl From<&Member> for Abandoned {
+    fn from(member: &Member) -> Abandoned {
+        Abandoned {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+        }
+    }
+}
+
+/// A cluster from which a member was recovered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// `None` if no WAL survived, because a database does not hold this ID.
+    pub cluster: Option<u64>,
+    /// The recovered member's ID in that cluster.
+    pub member: u64,
+    pub abandoned: Vec<Abandoned>,
+}
+
+impl Predecessor {
+    pub fn new(cluster: Option<ClusterId>, member: MemberId, state: &State) -> Predecessor {
+        let others = state.members.values().filter(|other| other.id() != member);
+        Predecessor {
+            cluster: cluster.map(|id| id.0),
+            member: member.0,
+            abandoned: others.map(Abandoned::from).collect(),
+        }
+    }
+
+    pub(crate) fn has_abandoned(&self, id: u64) -> bool {
+        self.abandoned.iter().any(|member| member.id == id)
+    }
+
+    /// A forced cluster keeps its predecessor's ID, so only the members tell the two apart.
+    pub(crate) fn is(&self, cluster: ClusterId, members: &[Member]) -> bool {
+        self.cluster.is_none_or(|id| id == cluster.0) && members.iter().any(|member| self.has_abandoned(member.id))
+    }
+}
+
+/// The recoveries that have led to a member. As JSON, it is both a file and the response to its peers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    version: u32,
+    /// The member that it describes. A file that has outlived that member says nothing about the next one.
+    cluster: u64,
+    member: u64,
+    /// The latest comes first. The members of an earlier one can still return.
+    pub predecessors: Vec<Predecessor>,
+}
+
+impl Lineage {
+    /// `found` are the lineages in the data directories from which `member` was recovered.
+    pub fn new(cluster: ClusterId, member: MemberId, latest: Predecessor, found: &[Lineage]) -> Lineage {
+        let own = found.iter().find(|lineage| lineage.member == latest.member);
+        let mut predecessors = vec![latest];
+        let earlier = own.into_iter().flat_map(|lineage| &lineage.predecessors);
+        predecessors.extend(earlier.filter(|it| !it.abandoned.is_empty()).cloned());
+        predecessors.truncate(MAX_PREDECESSORS);
+        Lineage {
+            version: VERSION,
+            cluster: cluster.0,
+            member: member.0,
+            predecessors,
+        }
+    }
+
+    /// Whether it has kept the IDs that it had in a predecessor.
+    pub fn is_forced(&self) -> bool {
+        self.predecessors.iter().any(|it| it.member == self.member)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("it has only numbers and strings")
+    }
+
+    /// `None` unless the bytes are a lineage of this version.
+    pub fn decode(bytes: &[u8]) -> Option<Lineage> {
+        serde_json::from_slice(bytes).ok().filter(|it: &Lineage| it.version == VERSION)
+    }
+
+    pub fn describes(&self, cluster: ClusterId, member: MemberId) -> bool {
+        (self.cluster, self.member) == (cluster.0, member.0)
+    }
+}
+
+/// The members that must have no leader when a successor first starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rivals {
+    pub cluster: Option<ClusterId>,
+    /// The recovered member's new ID. An earlier recovery from the same data has given it the same one.
+    pub successor: Option<MemberId>,
+    pub members: Vec<Abandoned>,
+}
+
+impl Rivals {
+    /// For [`crate::bootstrap::OpenError::Others`].
+    pub fn of_forced(cluster: ClusterId, others: &[Member]) -> Rivals {
+        Rivals {
+            cluster: Some(cluster),
+            successor: None,
+            members: others.iter().map(Abandoned::from).collect(),
+        }
+    }
+
+    /// Whether the cluster at one of their URLs is the predecessor, or was recovered from it too.
+    pub fn include(&self, found: &ExistingCluster, lineage: Option<&Lineage>) -> bool {
+        let is_rival = |id: u64| self.members.iter().any(|member| member.id == id);
+        let is_predecessor = match self.cluster {
+            Some(id) => found.cluster_id == id,
+            None => found.members.iter().any(|member| is_rival(member.id)),
+        };
+        // The sibling's own ID is unknown here if it was recovered from before its replacement.
+        let is_shared = |it: &Predecessor| is_rival(it.member) || it.abandoned.iter().any(|member| is_rival(member.id));
+        let is_sibling = lineage.is_some_and(|lineage| lineage.predecessors.iter().any(is_shared));
+        let is_twin = found.members.iter().any(|member| Some(member.id()) == self.successor);
+        is_predecessor || is_sibling || is_twin
+    }
+}

@@ -1,0 +1,158 @@
+//! Applies Raft entries to a database offline, to restore a backup or to salvage a WAL.
+//!
+//! It uses the same applier as a running member, but has no WAL, no peers and no waiting callers.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::pb::raftpb::Entry;
+use api::{ClusterId, MemberId, RaftIndex, Term};
+use backend::{Backend, Committer, Options};
+use member::apply::{Applier, ApplyError, ApplyOutcome, Parts};
+use member::cluster::Cluster;
+use member::database::DatabaseFile;
+use member::entry::Committed;
+use member::propose::RequestIds;
+use member::quota::Quota;
+use member::stats::Progress;
+use mvcc::{Step, Store};
+use world::DynDisk;
+
+use super::database::{Database, Loaded};
+use super::{Config, OpenError};
+
+/// Operations per commit. Large, because no caller waits for a commit, and each costs two syncs.
+const BATCH_LIMIT: usize = 50_000;
+
+/// A database and its applier.
+pub struct OfflineApplier {
+    applier: Applier,
+    backend: Backend,
+    committer: Committer,
+    store: Store,
+    outcome: ApplyOutcome,
+}
+
+impl OfflineApplier {
+    /// Opens the database in this file.
+    ///
+    /// # Errors
+    /// `OpenError`.
+    pub fn open(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
+        OfflineApplier::open_with(disk, path, &Config::single("", path.to_owned(), "", ""), false)
+    }
+
+    /// Opens a file that this process has written and synced, which need not be read from the disk again.
+    ///
+    /// # Errors
+    /// `OpenError`.
+    pub fn open_own(disk: &DynDisk, path: &Path) -> Result<OfflineApplier, OpenError> {
+        OfflineApplier::open_with(disk, path, &Config::single("", path.to_owned(), "", ""), true)
+    }
+
+    /// `config` has the settings that influence how an entry is applied.
+    pub(super) fn open_with(
+        disk: &DynDisk,
+        path: &Path,
+        config: &Config,
+        settled: bool,
+    ) -> Result<OfflineApplier, OpenError> {
+        let options = Options {
+            batch_limit: BATCH_LIMIT,
+            settled,
+            reads_keys: true,
+            ..Options::default()
+        };
+        let (backend, committer) = Backend::open(disk, path, options)?;
+        let mut database = Database::of(backend, committer, path)?;
+        let Loaded {
+            store,
+            writer,
+            leases,
+            alarms,
+            auth,
+            ..
+        } = database.load(disk, config, &mut Vec::new())?;
+        let backend = database.backend.clone();
+        let applier = Applier::new(Parts {
+            writer,
+            backend: backend.clone(),
+            file: DatabaseFile {
+                disk: disk.clone(),
+                snap_dir: path.to_owned(),
+                options: Options::default(),
+            },
+            leases,
+            cluster: Cluster::new(ClusterId(0), MemberId(0), database.state.clone()),
+            alarms,
+            auth,
+            // The local quota does not matter: any NOSPACE alarm of the original cluster is among the entries.
+            quota: Quota::new(-1),
+            ids: Arc::new(RequestIds::new(MemberId(0), 0)),
+            progress: Arc::new(Progress::default()),
+            consistent_index: backend.consistent_index(),
+            snapshot: (backend.consistent_index(), backend.term()),
+            snapshot_count: u64::MAX,
+            snapshot_bytes: u64::MAX,
+            max_learners: config.max_learners,
+            lease_checkpoint_persist: config.lease_checkpoint_persist,
+            retry: config.request_timeout(),
+            started: Duration::ZERO,
+        });
+        Ok(OfflineApplier {
+            applier,
+            backend,
+            committer: database.committer,
+            store,
+            outcome: ApplyOutcome::default(),
+        })
+    }
+
+    /// Applies the next entry. Its effects reach the file with [`OfflineApplier::commit`].
+    ///
+    /// # Errors
+    /// This version does not know the entry, or the database is corrupt.
+    pub fn apply(&mut self, entry: &Entry) -> Result<(), ApplyError> {
+        let index = entry.index.unwrap_or(0);
+        let committed = Committed::of(entry).ok_or_else(|| ApplyError::Entry {
+            index,
+            problem: "an entry type that no version of etcd writes".to_owned(),
+        })?;
+        self.applier.apply(Duration::ZERO, &[committed], &mut self.outcome)?;
+        let outcome = std::mem::take(&mut self.outcome);
+        for mut compaction in outcome.compactions {
+            let failed = |error| ApplyError::Store { index, error };
+            while compaction.step().map_err(failed)? == Step::More {}
+        }
+        Ok(())
+    }
+
+    /// Whether enough changes are pending that the caller should commit before it applies more.
+    pub fn should_commit(&self) -> bool {
+        self.backend.should_commit()
+    }
+
+    /// Writes the applied entries to the file.
+    ///
+    /// # Errors
+    /// The write failed. The caller must discard the file.
+    pub fn commit(&mut self) -> Result<(), OpenError> {
+        self.committer.commit()?;
+        Ok(())
+    }
+
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The newest revision.
+    pub fn revision(&self) -> i64 {
+        self.store.revision()
+    }
+
+    /// The index and term of the last applied entry.
+    pub fn applied(&self) -> (RaftIndex, Term) {
+        self.applier.applied()
+    }
+}

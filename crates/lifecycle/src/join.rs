@@ -1,0 +1,354 @@
+//! `--auto-join`: what a member without usable data does, and how the leader admits it
+//! (`docs/operating/auto-join.md`).
+//!
+//! Neither side stores its progress. Each derives the next step from the membership, so any step can be interrupted.
+
+use std::time::Duration;
+
+use api::MemberId;
+use member::cluster::Member;
+
+use crate::bootstrap::{Config, ExistingCluster, derive_ids};
+use crate::repair::{Obstacle, is_repeat};
+
+/// How long a learner must keep up before it asks for its promotion.
+pub const STABLE_FOR: Duration = Duration::from_secs(10);
+/// An unmounted volume looks empty at every start, so a leader replaces one member only this often in an hour.
+const MAX_REPLACEMENTS: usize = 3;
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// What responds at the peer URL of another member of `--initial-cluster`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Nothing, or a process that has data and does not run as a member.
+    Silent,
+    /// A process without data that also waits for its peers.
+    Empty,
+    /// A member, whose membership may be old.
+    Member(ExistingCluster),
+    /// A member that has just completed a linearizable read.
+    Current(ExistingCluster),
+}
+
+/// The data of a member that cannot start with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Data {
+    None,
+    Unusable { since_last_repair: Option<Duration> },
+}
+
+/// The next step of a member without usable data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Start as an initial member. If `is_first`, no peer has yet, and the backup must hold no history.
+    Form { is_first: bool },
+    /// Start as the unstarted member that this cluster lists at the peer URL.
+    Start(ExistingCluster),
+    /// Ask this cluster's leader for admission.
+    Ask(ExistingCluster),
+    /// The text says why.
+    Wait(String),
+}
+
+/// `answers` has each other member of `--initial-cluster`, by name. If none runs as a member, it must also have any
+/// member that tries to connect: the cluster may have grown beyond that list.
+pub fn next_step(config: &Config, data: Data, answers: &[(String, Answer)]) -> Step {
+    let clusters = answers.iter().filter_map(|(_, answer)| match answer {
+        Answer::Member(cluster) | Answer::Current(cluster) => Some(cluster),
+        _ => None,
+    });
+    if clusters
+        .clone()
+        .zip(clusters.clone().skip(1))
+        .any(|(a, b)| a.cluster_id != b.cluster_id)
+    {
+        return Step::Wait("the members of --initial-cluster belong to different clusters".to_owned());
+    }
+    if let Data::Unusable { since_last_repair } = data
+        && is_repeat(since_last_repair)
+    {
+        return Step::Wait(Obstacle::Repeated.to_string());
+    }
+    let ids = derive_ids(config).ok().filter(|_| data == Data::None);
+    let is_ours = |cluster: &ExistingCluster| ids.is_some_and(|(_, id)| id == cluster.cluster_id);
+    let quorum = |cluster: &ExistingCluster| cluster.members.iter().filter(|member| !member.is_learner).count() / 2 + 1;
+    let is_restored = clusters.clone().any(|cluster| cluster.is_restored);
+    if let Some(running) = clusters.clone().find(|cluster| cluster.members.iter().any(Member::has_run)) {
+        // An old membership could hand out an ID that has run since. Without a quorum, only all peers together rule that out.
+        let current = answers.iter().find_map(|(_, answer)| match answer {
+            Answer::Current(cluster) => Some(cluster),
+            _ => None,
+        });
+        let started = running.members.iter().filter(|member| member.has_run()).count();
+        // After a restart, even they can lack committed entries until they have a leader, so that is awaited if it can
+        // be. Those entries include the ones that show who has run.
+        let is_other_voter =
+            |member: &&Member| !member.is_learner && !member.peer_urls.iter().any(|url| config.peer_urls.contains(url));
+        let other_voters = running.members.iter().filter(is_other_voter).count();
+        let needs_this_member = other_voters.min(clusters.clone().count()) < quorum(running);
+        let awaiting = clusters.clone().filter(|cluster| cluster.awaits(&config.peer_urls)).count();
+        let is_awaited = current.map_or(needs_this_member && awaiting == answers.len().max(started), |cluster| {
+            cluster.awaits(&config.peer_urls)
+        });
+        // If this initial member has not run, the cluster has had a quorum without it.
+        let is_expected = |member: &Member| ids.is_some_and(|(id, _)| id == member.id()) && !member.has_run();
+        let is_late = current.is_some_and(|cluster| is_ours(cluster) && cluster.members.iter().any(is_expected));
+        let cluster = current.unwrap_or(running).clone();
+        return if is_awaited {
+            Step::Start(cluster)
+        } else if is_late && !is_restored {
+            if config.join_existing {
+                Step::Start(cluster)
+            } else {
+                Step::Form { is_first: false }
+            }
+        } else {
+            Step::Ask(cluster)
+        };
+    }
+    let silent: Vec<&str> = answers
+        .iter()
+        .filter(|(_, answer)| *answer == Answer::Silent)
+        .map(|(name, _)| &name[..])
+        .collect();
+    Step::Wait(if data != Data::None {
+        "this member's data is unusable, and no running cluster responds".to_owned()
+    } else if is_restored {
+        "the other members were restored from a snapshot; restore it for this member too, or let them elect a leader"
+            .to_owned()
+    } else if config.join_existing {
+        "no running cluster responds, and --initial-cluster-state is existing".to_owned()
+    } else if !silent.is_empty() {
+        format!(
+            "no running cluster responds, and these members may have data: {}; start them, or check the peer URLs and \
+             peer certificates",
+            silent.join(", ")
+        )
+    } else if !clusters.clone().all(is_ours) {
+        "the other members form a cluster with another --initial-cluster or --initial-cluster-token".to_owned()
+    } else if clusters.clone().any(|cluster| clusters.clone().count() >= quorum(cluster)) {
+        "the other members have not elected a leader yet".to_owned()
+    } else {
+        return Step::Form {
+            is_first: clusters.count() == 0,
+        };
+    })
+}
+
+/// The leader's next step for an applicant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Admit {
+    /// Remove the applicant's former self.
+    Remove(MemberId),
+    AddLearner,
+    /// The membership has an unstarted member at the applicant's peer URLs.
+    Done,
+}
+
+/// The leader's memory of recent replacements.
+#[derive(Debug, Default)]
+pub struct Admissions {
+    replaced: Vec<(String, Duration)>,
+}
+
+impl Admissions {
+    /// `members` must follow a read index, and the applicant must have proven that it runs at `applicant.peer_urls`.
+    ///
+    /// # Errors
+    /// Why the applicant has to wait.
+    pub fn next(
+        &mut self,
+        applicant: &Member,
+        members: &[Member],
+        max_learners: usize,
+        now: Duration,
+    ) -> Result<Admit, String> {
+        let has_url = |member: &Member| member.peer_urls.iter().any(|url| applicant.peer_urls.contains(url));
+        let former = members.iter().find(|member| has_url(member));
+        if former.is_some_and(|former| !former.is_started()) {
+            return Ok(Admit::Done);
+        }
+        if let Some(other) = members.iter().find(|member| has_url(member) != (member.name == applicant.name)) {
+            let other = other.describe();
+            return Err(format!(
+                "{other} has this name or this peer URL, but not both; remove it if it is gone"
+            ));
+        }
+        let learners = members.iter().filter(|member| member.is_learner && !has_url(member));
+        let learners: Vec<String> = learners.map(Member::describe).collect();
+        if learners.len() >= max_learners {
+            return Err(format!(
+                "no learner place is free, because of [{}]; remove a learner that is gone (etcdctl member remove), or \
+                 raise --max-learners if it is meant to stay",
+                learners.join(", ")
+            ));
+        }
+        let Some(former) = former else { return Ok(Admit::AddLearner) };
+        self.replaced.retain(|(_, at)| now < *at + HOUR);
+        if self.replaced.iter().filter(|(name, _)| *name == applicant.name).count() >= MAX_REPLACEMENTS {
+            return Err(format!(
+                "this member was replaced {MAX_REPLACEMENTS} times in the last hour; check that its volume is mounted, \
+                 and then wait, or make another member the leader (etcdctl move-leader)"
+            ));
+        }
+        Ok(Admit::Remove(former.id()))
+    }
+
+    /// Call it when an [`Admit::Remove`] has succeeded.
+    pub fn removed(&mut self, applicant: &Member, now: Duration) {
+        self.replaced.push((applicant.name.clone(), now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::ClusterId;
+
+    use super::*;
+
+    fn url(name: &str) -> String {
+        format!("http://{name}:2380")
+    }
+
+    fn config() -> Config {
+        let mut config = Config::single("a", "data".into(), &url("a"), "http://a:2379");
+        config.initial_cluster = ["a", "b", "c"].map(|name| (name.to_owned(), url(name))).to_vec();
+        config
+    }
+
+    fn member(id: u64, name: &str, has_run: bool) -> Member {
+        Member {
+            id,
+            name: name.to_owned(),
+            peer_urls: vec![url(name)],
+            client_urls: if has_run { vec!["http://client".to_owned()] } else { Vec::new() },
+            ..Member::default()
+        }
+    }
+
+    fn step(data: Data, b: &Answer, c: &Answer) -> String {
+        let step = next_step(&config(), data, &[("b".to_owned(), b.clone()), ("c".to_owned(), c.clone())]);
+        match step {
+            Step::Form { is_first } => format!("form {is_first}"),
+            Step::Start(_) => "start".to_owned(),
+            Step::Ask(_) => "ask".to_owned(),
+            Step::Wait(_) => "wait".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_cluster_forms_only_if_no_peer_can_have_data() {
+        let (own, cluster_id) = derive_ids(&config()).unwrap();
+        let cluster = |members| {
+            Answer::Member(ExistingCluster {
+                cluster_id,
+                members,
+                is_restored: false,
+            })
+        };
+        let forming = cluster(vec![member(own.0, "a", false), member(2, "b", false)]);
+        let formed = cluster(vec![member(own.0, "a", false), member(2, "b", true)]);
+        let running = cluster(vec![member(own.0, "a", true), member(2, "b", true)]);
+        let unnamed = Member {
+            name: String::new(),
+            ..member(9, "a", false)
+        };
+        let awaiting = cluster(vec![unnamed.clone(), member(2, "b", true)]);
+        let leaderless = cluster(vec![member(own.0, "a", false), member(2, "b", true), member(3, "c", true)]);
+        let stale = cluster(vec![unnamed.clone(), member(2, "b", true), member(3, "c", false)]);
+        let grown = cluster(vec![unnamed, member(2, "b", true), member(3, "c", true), member(4, "d", true)]);
+        let foreign = Answer::Member(ExistingCluster {
+            cluster_id: ClusterId(1),
+            members: vec![member(3, "c", false)],
+            is_restored: false,
+        });
+        let restored = |answer: &Answer| match answer.clone() {
+            Answer::Member(cluster) => Answer::Current(ExistingCluster {
+                is_restored: true,
+                ..cluster
+            }),
+            other => other,
+        };
+        let current = |answer: &Answer| match answer.clone() {
+            Answer::Member(cluster) => Answer::Current(cluster),
+            other => other,
+        };
+        let (empty, silent) = (&Answer::Empty, &Answer::Silent);
+        for (b, c, without_data, with_data) in [
+            (empty, empty, "form true", "wait"),
+            (empty, silent, "wait", "wait"),
+            (&forming, empty, "form false", "wait"),
+            (&forming, silent, "wait", "wait"),
+            (&current(&formed), silent, "form false", "ask"),
+            (&formed, silent, "ask", "ask"),
+            (&formed, &running, "ask", "ask"),
+            (empty, &running, "ask", "ask"),
+            (&current(&awaiting), &running, "start", "start"),
+            (&awaiting, &awaiting, "start", "start"),
+            (&leaderless, &leaderless, "ask", "ask"),
+            (&formed, &formed, "ask", "ask"),
+            (&stale, &stale, "ask", "ask"),
+            (&forming, &forming, "wait", "wait"),
+            (&grown, &grown, "ask", "ask"),
+            (&awaiting, silent, "ask", "ask"),
+            (&awaiting, &running, "ask", "ask"),
+            (&restored(&forming), empty, "wait", "wait"),
+            (&restored(&formed), &formed, "ask", "ask"),
+            (empty, &foreign, "wait", "wait"),
+            (&running, &foreign, "wait", "wait"),
+        ] {
+            assert_eq!(step(Data::None, b, c), without_data, "{b:?} {c:?}");
+            assert_eq!(step(Data::Unusable { since_last_repair: None }, b, c), with_data, "{b:?} {c:?}");
+        }
+        let since_last_repair = Some(HOUR);
+        assert_eq!(step(Data::Unusable { since_last_repair }, &running, &running), "wait");
+    }
+
+    #[test]
+    fn the_leader_replaces_a_member_step_by_step_and_not_too_often() {
+        let (mut admissions, applicant) = (Admissions::default(), member(0, "a", false));
+        let (former, other) = (member(1, "a", true), member(2, "b", true));
+        let learner = Member {
+            is_learner: true,
+            ..member(3, "c", true)
+        };
+        let added = Member {
+            name: String::new(),
+            ..member(4, "a", false)
+        };
+        let moved = Member {
+            peer_urls: vec![url("elsewhere")],
+            ..former.clone()
+        };
+        for (members, expected) in [
+            ([former.clone(), other.clone()], Some(Admit::Remove(MemberId(1)))),
+            ([other.clone(), member(3, "c", true)], Some(Admit::AddLearner)),
+            ([added, other.clone()], Some(Admit::Done)),
+            ([former.clone(), learner], None),
+            ([moved, other.clone()], None),
+        ] {
+            assert_eq!(
+                admissions.next(&applicant, &members, 1, Duration::ZERO).ok(),
+                expected,
+                "{members:?}"
+            );
+        }
+        (0..MAX_REPLACEMENTS).for_each(|_| admissions.removed(&applicant, Duration::ZERO));
+        let members = [former, other];
+        assert!(admissions.next(&applicant, &members, 1, HOUR / 2).is_err());
+        assert!(admissions.next(&applicant, &members, 1, HOUR).is_ok());
+    }
+
+    #[test]
+    fn an_applicant_is_told_which_learner_is_in_its_way() {
+        let learner = Member {
+            is_learner: true,
+            ..member(3, "gone", true)
+        };
+        let members = [member(1, "a", true), member(2, "b", true), learner.clone()];
+        let refusal = Admissions::default()
+            .next(&member(0, "a", false), &members, 1, Duration::ZERO)
+            .unwrap_err();
+        assert!(refusal.contains(&learner.describe()), "{refusal}");
+    }
+}
